@@ -11,7 +11,6 @@ The accounting is the cost of the functions in ACCOUNTING, with all that they ca
 not included.
 """
 
-import glob
 import os
 import re
 import subprocess
@@ -72,17 +71,10 @@ def instructions(node, folder, work, client):
     return int(re.search(r"^summary: (\d+)", text, re.M).group(1)) / COUNT, accounting(text) / COUNT
 
 
-def config_for(build, folder):
-    """etc/standalone.cfg on free ports, without the Kafka listener if the build is older than that plugin."""
+def config_for(folder):
+    """etc/standalone.cfg on free ports."""
     with open(os.path.join(ROOT, "etc", "standalone.cfg"), encoding="utf-8") as file:
         text = re.sub(r"\bport = \d+", "port = 0", file.read())
-    text = re.sub(r".*auto_create_.*\n", "", text)  # an older build may lack these options
-    # Version 0.2 needs the former names, which later versions accept.
-    text = re.sub(r"(metrics_prom: .*\n +)host", r"\1address", text).replace(
-        "transport_grpc: {", 'transport_grpc: { file = "transport_http2.so";'
-    )
-    if not glob.glob(os.path.join(build, "lib*", "**", "transport_kafka.so"), recursive=True):
-        text = re.sub(r"transport_kafka: \{.*?\};", "", text, flags=re.S)
     with open(os.path.join(folder, "node.cfg"), "w", encoding="utf-8") as file:
         file.write(text)
     return file.name
@@ -98,7 +90,7 @@ def measure(build, transaction=False):
             f"--callgrind-out-file={folder}/counts",
             os.path.join(build, "bin", "streamitd"),
             "--config",
-            config_for(build, folder),
+            config_for(folder),
             "--set",
             f"node.data_dir={folder}/data",
         ]

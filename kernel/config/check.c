@@ -74,7 +74,7 @@ static int check_named(const struct kernel_registry *registry, struct kernel_con
         return STI_OK;
     }
 
-    /* Files for version 0.4 have broker.auth = "auth_oidc", and mean the auth plugin behind it. */
+    /* An identity provider, as in broker.auth = "auth_oidc", stands for the only auth plugin. */
     if (strcmp(opt->iface, STI_AUTH_ID) == 0 && found.count == 1 &&
         providers_of(registry, pool, STI_IDENTITY_ID, *name).has_wanted) {
         *name = found.first;

@@ -260,7 +260,7 @@ static const struct sti_option *find_option(const struct sti_option *const *tabl
     return NULL;
 }
 
-/* Find the option that a key sets, also by its former name, which adds a warning.
+/* Find the option that a key sets. A retired option adds a warning.
  * @param removed  set to true if the key is accepted but has no effect; the result is then NULL */
 static const struct sti_option *resolve_key(struct kernel_config *config,
                                             const struct sti_option *const *table, const char *key,
@@ -274,20 +274,12 @@ static const struct sti_option *resolve_key(struct kernel_config *config,
 
     /* The file of an earlier release must still start the node after an upgrade. */
     const struct kernel_retired *old = kernel_retired_find(config->reader, key);
-    if (old == NULL) {
-        return NULL;
-    }
-
-    if (old->successor == NULL) {
+    if (old != NULL) {
         APR_ARRAY_PUSH(config->warnings, const char *) = apr_psprintf(
             config->pool, "%s has no effect: remove it, and see %s", where, old->instead);
         *removed = true;
-        return NULL;
     }
-
-    APR_ARRAY_PUSH(config->warnings, const char *) =
-        apr_psprintf(config->pool, "%s has a new name: write %s", where, old->successor);
-    return find_option(table, old->successor);
+    return NULL;
 }
 
 static const char *suggest_option(const char *key, const struct sti_option *const *table,

@@ -337,18 +337,13 @@ class Running(harness.TestCase):
                     self.assertEqual(client.connect_ex((address, int(port))), 0, (name, address))
 
     def test_all_options_of_the_last_release_are_accepted(self):
-        node = self.node(
-            config=os.path.join(harness.ROOT, "tests/upgrade/reference-0.2.0.cfg"),
-            sets=["plugins.metrics_prom.address=127.0.0.2"],
-        ).start()
-        self.assertRegex(node.http, r"^127\.0\.0\.2:", "a renamed option keeps its effect")
-        warnings = "\n".join(line["message"] for line in node.events("option_retired"))
-        self.assertIn("--set plugins.metrics_prom.address has a new name: write host", warnings)
-        self.assertRegex(warnings, r"cfg:\d+: broker.pause_heavy_owners has no effect: remove it, and see the quotas")
+        node = self.node(config=os.path.join(harness.ROOT, "tests/upgrade/reference-0.6.0.cfg")).start()
+        [warning] = node.events("option_retired")
+        self.assertRegex(warning["message"], r"cfg:\d+: plugins.storage_mmap.journal_min_partitions has no effect")
         self.cli(node, "reload")
         self.assertIn(
             "unknown option",
-            self.daemon("--config", harness.CONFIG, "--check", "--set=node.pause_heavy_owners=true").err,
+            self.daemon("--config", harness.CONFIG, "--check", "--set=node.journal_min_partitions=4").err,
         )
 
     def test_only_the_engine_without_limits_warns(self):

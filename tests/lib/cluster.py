@@ -192,8 +192,6 @@ class Proxy:
 class ClusterNode(harness.Node):
     """A node with an id and an address."""
 
-    HTTP_HOST_OPTION = "host"
-
     def __init__(self, cluster, node_id, config):
         number = next(_hosts)
         self.id = node_id
@@ -216,7 +214,7 @@ class ClusterNode(harness.Node):
             f"plugins.transport_grpc.host={self.host}",
             f"plugins.transport_grpc.port={CLIENTS}",
             f"plugins.transport_grpc.advertised_host={self.host}",
-            f"plugins.metrics_prom.{self.HTTP_HOST_OPTION}={self.host}",
+            f"plugins.metrics_prom.host={self.host}",
             f"plugins.metrics_prom.port={HTTP}",
             *sets,
         ]

@@ -310,8 +310,8 @@ class Keys(OidcCase):
         harness.until("the fetch has failed", lambda: "/keys" in node.log_text())
         self.assertNotIn("hunter2", node.log_text())
 
-    def test_a_file_for_version_0_4(self):
-        text = harness.read(self.config(source=f'inner = "auth_acl"; ca_file = "{self.ca.file}";')).decode()
+    def test_broker_auth_may_name_the_identity_provider(self):
+        text = harness.read(self.config(source=f'ca_file = "{self.ca.file}";')).decode()
         node = self.node(config=self.write("node.cfg", text.replace('auth = "auth_acl"', 'auth = "auth_oidc"'))).start()
         node.wait_log("oidc_keys_fetched")
         self.assertNotIn("restart", self.command(node, self.token(sub="root"), "reload").out)

@@ -33,7 +33,6 @@ class Upgrade(LoadCase):
         super().setUp()
         self.enterContext(mock.patch.object(harness, "DAEMON", OLD_DAEMON))  # what nodes run at first
         self.enterContext(mock.patch.object(cluster, "_config", lambda name: os.path.join(OLD_ETC, name)))
-        self.enterContext(mock.patch.object(cluster.ClusterNode, "HTTP_HOST_OPTION", "address"))  # its name in 0.2.0
 
     def install(self, node, level):
         """Stop a node in order. The other version starts next. @param level  None: the old version"""
