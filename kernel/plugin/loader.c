@@ -41,14 +41,6 @@ static int check_head(const struct sti_plugin *desc, size_t known, struct sti_er
                            desc->magic, STI_PLUGIN_MAGIC);
     }
 
-    if (desc->abi_major == 0) {
-        return sti_err_set(err, STI_E_ABI_MISMATCH,
-                           "plugin ABI 0.%u, kernel provides %u.%u: the plugin was built for "
-                           "StreamIt 0.1, whose ABI was not stable; rebuild it against this SDK "
-                           "(ABI_HISTORY.md lists what to change)",
-                           desc->abi_minor, STI_ABI_MAJOR, STI_ABI_MINOR);
-    }
-
     if (desc->abi_major != STI_ABI_MAJOR) {
         const char *remedy = "rebuild the plugin against this SDK";
         if (desc->abi_major > STI_ABI_MAJOR) {

@@ -257,9 +257,8 @@ static void test_versions(void **state)
                    "abi_major.so: plugin ABI 3.5, kernel provides 1.5 (abi_major 3, expected 1): "
                    "upgrade StreamIt or rebuild the plugin");
     expect_refusal("abi_zero", STI_E_ABI_MISMATCH,
-                   "abi_zero.so: plugin ABI 0.7, kernel provides 1.5: the plugin was built for "
-                   "StreamIt 0.1, whose ABI was not stable; rebuild it against this SDK "
-                   "(ABI_HISTORY.md lists what to change)");
+                   "abi_zero.so: plugin ABI 0.7, kernel provides 1.5 (abi_major 0, expected 1): "
+                   "rebuild the plugin against this SDK");
     expect_refusal("abi_minor", STI_E_ABI_MISMATCH,
                    "abi_minor.so: plugin ABI 1.77, kernel provides 1.5 (needs 1.77 or later): "
                    "upgrade StreamIt or rebuild the plugin (abi_minor)");

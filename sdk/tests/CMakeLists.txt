@@ -45,6 +45,6 @@ endforeach()
 streamit_test(sdk_template LABELS integration release COMMAND test_install.py Author.test_transport_takes_datagrams)
 streamit_test(sdk_install LABELS integration release TIMEOUT 1800 COMMAND test_install.py)
 
-# The promise of ABI 1.0; see ../abi/README.md.
+# The promise of the ABI; see ../abi/README.md.
 streamit_test(sdk_abi LABELS integration release COMMAND test_abi.py Gate)
 streamit_test(sdk_frozen_headers LABELS integration release COMMAND test_abi.py FrozenHeaders)

@@ -1,5 +1,5 @@
 #!/usr/bin/env tests/python
-"""The promise of ABI 1.0: the gate finds each kind of break, and plugins from the frozen headers run in this node."""
+"""The promise of the ABI: the gate finds each kind of break, and plugins from the frozen headers run in this node."""
 
 import os
 import re
@@ -130,7 +130,7 @@ class Gate(harness.TestCase):
     def test_each_kind_of_break_fails(self):
         for rows in BREAKS[0::2], BREAKS[1::2]:  # two runs, because some rows change the same text
             answer = self.gate(self.sdk_with(*rows))
-            self.assertIn("These changes break plugins that were built for ABI 1.0", answer)
+            self.assertIn("These changes break plugins that were built for ABI 1.4", answer)
             for row in rows:
                 self.assertIn(row[3], answer)
 
@@ -146,7 +146,7 @@ class Gate(harness.TestCase):
         self.assertIn("exists: raise STI_ABI_MINOR", self.gate(sdk, write=True))
         version = self.raise_minor(sdk)
         self.assertIn(f"ABI_HISTORY.md has no section for {version}", self.gate(sdk, write=True))
-        edit(sdk / "ABI_HISTORY.md", "\n## 1.0", f"\n## {version}\n\n## 1.0")
+        (sdk / "ABI_HISTORY.md").write_text(f"# History\n\n## {version}\n")
         self.assertIsNone(self.gate(sdk, write=True))
         self.assertIsNone(self.gate(sdk))
 
@@ -177,15 +177,6 @@ plugins: {{
   peer_grpc: {{ host = "127.0.0.1"; port = 0; }};
   transport_grpc: {{ port = 0; }};
 }};
-"""
-
-CALLS_OLD_BROKER = """
-#include "streamit/stateless.h"
-static const struct sti_requirement need = {.struct_size = sizeof need, .minor = 22, .iface = "streamit.broker"};
-static const struct sti_requirement *const needs[] = {&need, NULL};
-STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
-    .magic = STI_PLUGIN_MAGIC, .struct_size = sizeof sti_plugin, .abi_major = 1, .name = "old", .version = "1",
-    .license = "MIT", .summary = "Calls the broker.", .needs = needs, .life = &sti_stateless_lifecycle};
 """
 
 
@@ -226,22 +217,8 @@ class FrozenHeaders(harness.TestCase):
         )
         os.chmod(self.path(f"{name}.so"), 0o644)
 
-    def test_a_plugin_for_the_broker_of_0_4_is_refused(self):
-        shutil.copytree(SDK / "abi/1.0/include", self.path("include"))
-        Path(self.path("old.c")).write_text(CALLS_OLD_BROKER)
-        self.build("old", "old.c", "-I", SDK / "include")
-
-        done = subprocess.run(
-            [f"{harness.BUILD}/bin/streamit", "plugin", "check", self.path("old.so")],
-            capture_output=True,
-            text=True,
-            check=False,
-        )
-        self.assertNotEqual(done.returncode, 0)
-        self.assertRegex(done.stdout + done.stderr, r"needs streamit.broker 0.22, which has changed in 0.\d+: rebuild")
-
-    def test_plugins_from_the_headers_of_1_0_run_in_this_node(self):
-        shutil.copytree(SDK / "abi/1.0/include", self.path("include"))
+    def test_plugins_from_the_headers_of_1_4_run_in_this_node(self):
+        shutil.copytree(SDK / "abi/1.4/include", self.path("include"))
         # Helpers become a part of the plugin, so they are compiled with the frozen headers too.
         os.makedirs(self.path("include/lib/base"))
         for name in ("assert.h", "hash.h", "xalloc.h"):
@@ -250,10 +227,8 @@ class FrozenHeaders(harness.TestCase):
             shutil.copy(SDK / "include/streamit" / name, self.path("include/streamit"))
         self.gcc("-c", *SDK.glob("engine/*.c"))
         self.build("memory", *ROOT.glob("plugins/storage_memory/*.c"))
-        for name in ("storage", "metadata", "replication", "assignment", "metrics", "objects", "peer"):
+        for name in ("storage", "metadata", "replication", "assignment", "metrics", "objects", "peer", "transport"):
             self.build(name, SDK / f"template/{name}.c")
-        # The gateway is newer than these headers.
-        self.build("transport", SDK / "template/transport.c", "-I", SDK / "include")
         os.mkdir(self.path("store"))
         Path(self.path("node.cfg")).write_text(CONFIG.format(self.folder))
 

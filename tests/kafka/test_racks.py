@@ -108,9 +108,9 @@ class Racks(cluster.ClusterCase):
 
         self.assertEqual([fetch(index) for index in followed], [(Error.NOT_LEADER_OR_FOLLOWER, -1)] * 2)
 
-    def test_a_plugin_for_1_0_never_redirects(self):
+    def test_a_plugin_without_the_optional_slots_never_redirects(self):
         brokers = self.cluster(
-            sets=[f"plugins.replication_isr.file={os.path.abspath(harness.BUILD)}/tests/plugins/replication_1_0.so"]
+            sets=[f"plugins.replication_isr.file={os.path.abspath(harness.BUILD)}/tests/plugins/replication_short.so"]
         )
         leader, follower, _ = racks.start(brokers)
         producer, consumer = racks.producer(leader), self.consumer(brokers, follower)
