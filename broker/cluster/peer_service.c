@@ -1,7 +1,7 @@
 /* peer_service.c -- the peer service "cluster", which responds to calls from other nodes.
  *
- * "ping", "ends", "disks" and "heavy" are served at once from memory, so they never wait for a
- * disk. Except for "sizes", the other calls go to the modules that plugin.c lists.
+ * "ping", "ends" and "disks" are served at once from memory, so they never wait for a disk.
+ * Except for "sizes", the other calls go to the modules that plugin.c lists.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -176,8 +176,6 @@ static void handle(void *ctx, struct sti_peer_incoming *incoming)
         broker_space_serve(broker, incoming, BROKER_SPACE_DISKS);
     } else if (strcmp(incoming->method, "sizes") == 0) {
         broker_space_serve(broker, incoming, BROKER_SPACE_REPLICAS);
-    } else if (strcmp(incoming->method, "heavy") == 0) {
-        peer->respond(incoming, STI_OK, NULL, NULL, 0); /* only version 0.2.0 sends it */
     } else if (!broker->cluster->callbacks->serve(broker, incoming)) {
         peer->respond(incoming, STI_E_UNSUPPORTED, NULL, NULL, 0);
     }

@@ -19,18 +19,12 @@ void broker_groups_serve_broadcast(struct broker *broker, struct sti_peer_incomi
     Streamit__Internal__QueueChangeRequest *m =
         broker_peer_unpack(&streamit__internal__queue_change_request__descriptor, incoming->request,
                            incoming->request_count);
-    const struct catalog_image *image = catalog_get(broker->catalog);
-
-    /* Only version 0.3.0 sends an index. */
-    bool applies = m != NULL && image->index >= m->metadata_index;
-
-    catalog_unref(image);
-    if (applies) {
+    if (m != NULL) {
         drop_here(broker, m->drop_group);
     }
 
     sti_peer_of(&broker->cluster->peer)
-        ->respond(incoming, applies ? STI_OK : STI_E_UNAVAILABLE, NULL, NULL, 0);
+        ->respond(incoming, m != NULL ? STI_OK : STI_E_UNAVAILABLE, NULL, NULL, 0);
     streamit__internal__queue_change_request__free_unpacked(m, NULL);
 }
 

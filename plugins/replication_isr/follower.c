@@ -311,9 +311,6 @@ void isr_fetcher_on_state(void *ctx, struct sti_peer_connection *connection,
 
     if (fetcher->connected) {
         fetcher->connection = connection; /* `dial` may not have returned yet */
-
-        /* The leader may have been upgraded since it refused a version. */
-        atomic_store(&fetcher->version, ISR_WIRE_STARTS);
         session_begin(fetcher);
     }
     pthread_mutex_unlock(&fetcher->mu);
@@ -506,7 +503,7 @@ static bool position_fill(struct isr_partition *part, const struct isr_fetcher *
 /* Fill a request with the queued positions. */
 static void call_fill(struct isr_fetcher *fetcher, struct isr_call *call)
 {
-    call->head = (struct isr_head){.version = atomic_load(&fetcher->version),
+    call->head = (struct isr_head){.version = ISR_WIRE_STARTS,
                                    .channel = channel_of(fetcher),
                                    .session = call->session,
                                    .incarnation = fetcher->node->isr->host->node->incarnation};
@@ -544,7 +541,7 @@ static bool call_send(struct isr_fetcher *fetcher, struct isr_call *call, bool i
     struct sti_slice request[2] = {
         sti_slice_borrow(&call->head, sizeof call->head + count * sizeof *call->positions)};
     uint32_t slices = 1;
-    if (call->head.version >= ISR_WIRE_STARTS && count > 0) {
+    if (count > 0) {
         request[slices++] = sti_slice_borrow(call->log_starts, count * sizeof *call->log_starts);
     }
 
@@ -1099,8 +1096,7 @@ static void call_done(struct sti_peer_call *op, int status, const struct sti_err
         ok = process_response(fetcher, call->session, op);
     }
 
-    /* A leader refuses an unknown channel and an unknown version with the same status. Every leader
-     * has the first two channels, so there it means the version. */
+    /* A leader refuses a channel that it lacks. Every leader has the first two. */
     bool lacks_channel = status == STI_E_INVALID_ARGUMENT && channel_of(fetcher) > ISR_CATCH_UP;
     if (lacks_channel) {
         leave_channel(fetcher);
@@ -1115,11 +1111,6 @@ static void call_done(struct sti_peer_call *op, int status, const struct sti_err
         fetcher->processing = false;
         fetcher->streaming = bytes >= STREAMING_BYTES;
         list_move_all(&fetcher->changed, &fetcher->after_fetch);
-    }
-
-    if (status == STI_E_INVALID_ARGUMENT && !lacks_channel &&
-        call->head.version > ISR_WIRE_VERSION) {
-        atomic_store(&fetcher->version, (uint16_t)(call->head.version - 1));
     }
 
     /* It is unknown which positions the leader has seen, so all must be sent again. */

@@ -80,7 +80,7 @@ struct isr_replica {
     int32_t out_since;         /* the partition epoch from which it is out of the ISR */
     uint64_t next_incarnation; /* its incarnation in the pending change; a retry keeps it */
     int64_t written_end, synced_end;
-    int64_t log_start;       /* INT64_MAX: an older version, which does not report it */
+    int64_t log_start;       /* INT64_MAX: the request had no log starts */
     uint64_t piece_position; /* the bytes of the batch at written_end that were sent in pieces */
     int64_t lag_target;      /* a past end of this log that it has not reached; -1: none */
     uint64_t sample_us;      /* its time for the record of part->sample; 0: not confirmed yet */
@@ -187,13 +187,12 @@ struct isr_fetcher {
     struct isr_node *node;
     pthread_mutex_t mu;
     struct sti_peer_connection *connection; /* NULL: not dialed */
-    char *dialed;             /* the dialed address; only the task isr->connect uses it */
-    bool needed;              /* the connection has been needed at least once */
-    bool closing;             /* the connection is being closed, or waits to be closed */
-    bool connected, ready;    /* ready: connected, and the session is valid */
-    bool timed_out;           /* the last failed call has timed out */
-    bool streaming;           /* the last fetch has returned at least STREAMING_BYTES */
-    _Atomic uint16_t version; /* of requests: the highest that the leader has not refused */
+    char *dialed;          /* the dialed address; only the task isr->connect uses it */
+    bool needed;           /* the connection has been needed at least once */
+    bool closing;          /* the connection is being closed, or waits to be closed */
+    bool connected, ready; /* ready: connected, and the session is valid */
+    bool timed_out;        /* the last failed call has timed out */
+    bool streaming;        /* the last fetch has returned at least STREAMING_BYTES */
     bool sending, send_posted;
     bool processing;           /* a fetch response is being processed; positions wait for its end */
     uint32_t range_calls;      /* threads of range_fetch.c that use the connection */

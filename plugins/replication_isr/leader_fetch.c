@@ -787,7 +787,7 @@ static bool request_parse(struct cursor *cursor, struct isr_head *head, struct c
         return false;
     }
     if (head->count > ISR_PARTITIONS_MAX || head->version < ISR_WIRE_VERSION ||
-        head->version > ISR_WIRE_HOLD) {
+        head->version > ISR_WIRE_STARTS) {
         return false;
     }
 
@@ -796,13 +796,7 @@ static bool request_parse(struct cursor *cursor, struct isr_head *head, struct c
         return false;
     }
 
-    size_t trailer_len = 0;
-    if (head->version >= ISR_WIRE_STARTS) {
-        trailer_len += head->count * sizeof(int64_t);
-    }
-    if (head->version >= ISR_WIRE_HOLD) {
-        trailer_len += sizeof(uint64_t);
-    }
+    size_t trailer_len = head->version == ISR_WIRE_STARTS ? head->count * sizeof(int64_t) : 0;
     return starts->left == trailer_len;
 }
 

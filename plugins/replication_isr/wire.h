@@ -22,13 +22,12 @@
  * A state request without positions is a heartbeat: the response to a fetch is still arriving.
  *
  * A request with the version ISR_WIRE_STARTS ends with the follower's log start for each position,
- * as int64_t. Followers of version 0.3 send ISR_WIRE_HOLD, with one more uint64_t that the leader
- * ignores. An older leader refuses a request with STI_E_INVALID_ARGUMENT. The follower then uses
- * the previous version until it reconnects.
+ * as int64_t. A follower sends its positions with that version. Heartbeats, range requests and all
+ * responses have ISR_WIRE_VERSION.
  *
  * A batch that does not fit into a response is sent in pieces, one for each request of its offset.
- * A piece's result has the status STI_E_MESSAGE_TOO_LARGE, so an older follower ignores its
- * bytes. A validation starts again with the first piece.
+ * A piece's result has the status STI_E_MESSAGE_TOO_LARGE. A validation starts again with the
+ * first piece.
  */
 #ifndef REPLICATION_ISR_WIRE_H
 #define REPLICATION_ISR_WIRE_H
@@ -44,7 +43,7 @@
 #define ISR_STATE   "state"
 #define ISR_RANGE   "part"
 
-enum { ISR_WIRE_VERSION = 1, ISR_WIRE_STARTS = 2, ISR_WIRE_HOLD = 3 };
+enum { ISR_WIRE_VERSION = 1, ISR_WIRE_STARTS = 2 };
 enum { ISR_PARTITIONS_MAX = 1024 }; /* in one message */
 
 #define ISR_VALIDATE      0x1u
