@@ -200,12 +200,9 @@ static int authorize(struct broker *broker, const struct sti_init_producer *call
 {
     static const char action[] = "init producer";
 
-    /* An older transport passes a shorter struct. */
-    bool is_asked = call->struct_size > offsetof(struct sti_init_producer, needs_permission) &&
-                    call->needs_permission;
     bool can_decide = broker->limits->has_auth &&
                       (broker->limits->auth.vtable->caps & STI_AUTH_PRODUCER_IDS) != 0;
-    if (is_asked && can_decide) {
+    if (call->needs_permission && can_decide) {
         return broker_authorize_action(broker, call->request, STI_OP_IDEMPOTENT_WRITE,
                                        STI_RESOURCE_CLUSTER, "", action, err);
     }

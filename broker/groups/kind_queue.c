@@ -678,13 +678,12 @@ static void describe_offset(const struct group_partition *p, struct sti_group_ro
     entry->metadata = NULL;
     entry->metadata_len = 0;
 
-    if (entry->struct_size >= offsetof(struct sti_group_row, dead) + sizeof entry->dead) {
-        const struct group_queue_counts counts = group_queue_count(p, 0);
-        entry->delivered_end = counts.end;
-        entry->unfinished = counts.unfinished;
-        entry->dead_waiting = counts.dead_waiting;
-        entry->dead = counts.dead;
-    }
+    const struct group_queue_counts counts = group_queue_count(p, 0);
+    entry->delivered_end = counts.end;
+    entry->unfinished = counts.unfinished;
+    entry->dead_waiting = counts.dead_waiting;
+    entry->dead = counts.dead;
+
     if (entry->struct_size > offsetof(struct sti_group_row, failed)) {
         entry->failed = group_queue_count(p, entry->start).failed;
     }

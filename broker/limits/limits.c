@@ -33,10 +33,9 @@ static void budgets_register(struct broker *broker)
 
 /* The auth plugins of this node. */
 struct auth_search {
-    const char *chosen;  /* in: broker.auth, or "" */
-    const char *any;     /* the name of one of them, or NULL */
-    const char *wrapper; /* likewise with STI_AUTH_OAUTH */
-    uint64_t caps;       /* of the chosen one */
+    const char *chosen; /* in: broker.auth, or "" */
+    const char *any;    /* the name of one of them, or NULL */
+    uint64_t caps;      /* of the chosen one */
 };
 
 static void on_auth(void *arg, const struct sti_binding *binding)
@@ -44,9 +43,6 @@ static void on_auth(void *arg, const struct sti_binding *binding)
     struct auth_search *search = arg;
 
     search->any = binding->name;
-    if ((binding->vtable->caps & STI_AUTH_OAUTH) != 0) {
-        search->wrapper = binding->name;
-    }
     if (strcmp(binding->name, search->chosen) == 0) {
         search->caps = binding->vtable->caps;
     }
@@ -121,12 +117,6 @@ int broker_limits_check(struct broker *broker, struct sti_err *err)
 
     broker->host->each(broker->host->ctx, STI_AUTH_ID, on_auth, &search);
 
-    if (search.wrapper != NULL) {
-        return sti_err_set(err, STI_E_CONFIG,
-                           "%s has STI_AUTH_OAUTH, which this version does not support: upgrade "
-                           "the plugin, or port it to streamit.identity",
-                           search.wrapper);
-    }
     if (search.any != NULL && !auth_is_configured(conf)) { /* the plugin would protect nothing */
         return sti_err_set(err, STI_E_CONFIG,
                            "%s is an auth plugin, and broker.auth is not set: set broker.auth = "

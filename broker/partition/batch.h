@@ -88,11 +88,6 @@ STI_PRINTF(3, 4)
 void broker_batch_refuse(struct broker_batch *batch, int32_t record, const char *reason, ...);
 /* Part of the message of a conflict. The gateway of other nodes looks for it, so it cannot change. */
 #define BROKER_CONFLICT_TEXT ", but the log ends at "
-/* False for a request from a transport that was built for broker interface 0.20. */
-static inline bool broker_produce_has_conditions(const struct sti_produce_row *data)
-{
-    return data->struct_size > offsetof(struct sti_produce_row, refused_record);
-}
 /* Limit a batch without records to the offsets `from` to `last`. Compaction on the leader creates
  * such batches, and one may span the end of this log or of a segment. */
 void broker_gap_shorten(struct broker_batch *batch, int64_t from, int64_t last);

@@ -46,9 +46,7 @@ __attribute__((noinline)) static int
 refusal_error(struct broker_partition *part, const struct broker_batch *batch, struct sti_err *err)
 {
     char client[CLIENT_NAME_SIZE];
-    if (broker_produce_has_conditions(batch->data)) {
-        batch->data->refused_record = batch->refused_record;
-    }
+    batch->data->refused_record = batch->refused_record;
 
     *err = batch->data->err;
     client_name_of(batch->request, client);
@@ -88,11 +86,8 @@ int broker_conflict_error(const struct broker_batch *batch, struct sti_err *err)
     data->append_time_ms = -1;
     data->replicas = 0;
     data->replicas_synced = 0;
-
-    if (broker_produce_has_conditions(data)) {
-        data->log_end = end;
-        data->refused_record = by_header ? 0 : -1;
-    }
+    data->log_end = end;
+    data->refused_record = by_header ? 0 : -1;
 
     return sti_err_set(err, by_header ? STI_E_INVALID_ARGUMENT : STI_E_PRECONDITION,
                        "%.80s-%d: expected offset %lld" BROKER_CONFLICT_TEXT "%lld",

@@ -579,9 +579,7 @@ static enum partition_step partition_prepare(struct broker_fetch_partition *part
     out->bytes = 0; /* the partition may be read for a second time */
     out->next_offset = out->offset;
     out->next_last_epoch = -1;
-    if (out->struct_size > offsetof(struct sti_fetch_row, may_be_replaced)) {
-        out->may_be_replaced = range.may_be_replaced;
-    }
+    out->may_be_replaced = range.may_be_replaced;
 
     if (partition->reader.opening) {
         broker_open_queue_prioritize(part);

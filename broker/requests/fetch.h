@@ -1,5 +1,4 @@
-/* fetch.h -- the state of a fetch request, shared with watch.c and fetch_copies.c, and access to
- * the fields that the partitions of an older transport lack. */
+/* fetch.h -- the state of a fetch request, shared with watch.c and fetch_copies.c. */
 #ifndef STREAMIT_BROKER_REQUESTS_FETCH_H
 #define STREAMIT_BROKER_REQUESTS_FETCH_H
 
@@ -171,8 +170,7 @@ int broker_fetch_list_aborted(struct broker_fetch_partition *partition, struct b
 /* Read the remaining partitions in the fair queue for reads, whose tasks may wait for the disk. */
 void broker_fetch_post_read(struct broker_fetch *f);
 
-/* ---- fields that older transports lack */
-
+/* Reset the results of a partition. */
 static inline void fetch_result_clear(struct sti_fetch_row *out)
 {
     out->status = STI_OK;
@@ -189,10 +187,7 @@ static inline void fetch_result_clear(struct sti_fetch_row *out)
     out->diverging_offset = out->diverging_epoch = -1;
     out->next_offset = out->offset;
     out->next_last_epoch = -1;
-
-    if (out->struct_size > offsetof(struct sti_fetch_row, preferred_replica)) {
-        out->preferred_replica = -1;
-    }
+    out->preferred_replica = -1;
 }
 
 #endif /* STREAMIT_BROKER_REQUESTS_FETCH_H */

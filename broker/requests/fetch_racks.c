@@ -23,11 +23,7 @@ void broker_fetch_set_rack(struct broker_fetch *f)
 {
     const struct sti_fetch *call = f->call;
 
-    /* An older transport passes a shorter struct. */
-    if (!f->broker->clustered || call->struct_size <= offsetof(struct sti_fetch, rack)) {
-        return;
-    }
-    if (call->rack == NULL || call->rack[0] == '\0') {
+    if (!f->broker->clustered || call->rack == NULL || call->rack[0] == '\0') {
         return;
     }
 

@@ -183,12 +183,8 @@ static void result_clear(struct sti_produce_row *data)
     data->retry_after_ms = 0;
     data->bytes_needed = 0;
     sti_err_clear(&data->err);
-
-    /* The struct of an older transport lacks these fields. */
-    if (broker_produce_has_conditions(data)) {
-        data->log_end = -1;
-        data->refused_record = -1;
-    }
+    data->log_end = -1;
+    data->refused_record = -1;
 }
 
 /* Check that the disk of a partition has room for a batch. @return as broker_disk_admit */

@@ -32,9 +32,9 @@ static int condition_check(struct broker_batch *batch, struct sti_err *err)
     const struct sti_produce_row *data = batch->data;
     struct broker_partition *part = batch->part;
 
-    /* A mirrored batch needs a condition too. An older transport lacks the field. */
-    bool has_offset = batch->conditional && broker_produce_has_conditions(data);
-    if (!has_offset || data->expected_offset < 0 || data->expected_offset > EXPECTED_OFFSET_MAX) {
+    /* A mirrored batch needs a condition too. */
+    if (!batch->conditional || data->expected_offset < 0 ||
+        data->expected_offset > EXPECTED_OFFSET_MAX) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "%.80s-%d: expected_offset is missing, or is not from 0 to 2^62",
                            part->topic, part->index);
@@ -316,7 +316,7 @@ static int rules_check(struct broker_batch *batch, const struct sti_batch_iter *
     int64_t oldest = limits_age ? oldest_timestamp(*records) : INT64_MAX;
 
     int rc = broker_timestamp_check(batch, oldest, err);
-    if (rc != STI_OK && broker_produce_has_conditions(batch->data)) {
+    if (rc != STI_OK) {
         batch->data->refused_record = first_invalid_timestamp(batch->part, *records);
     }
     return rc;

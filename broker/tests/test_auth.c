@@ -387,14 +387,6 @@ static void test_binding(void **state)
     assert_string_equal(err.msg, "guard is an auth plugin, and broker.auth is not set: set "
                                  "broker.auth = \"guard\", or remove the plugin");
     fix_free(fix);
-
-    struct sti_auth wrapper = guard.vtable;
-    wrapper.iface.caps = STI_AUTH_OAUTH;
-    fix = fix_new();
-    test_host_provide(fix->th, "guard", &wrapper.iface, &guard);
-    assert_int_equal(start_with(fix, "guard", &err), STI_E_CONFIG);
-    assert_non_null(strstr(err.msg, "port it to streamit.identity"));
-    fix_free(fix);
 }
 
 static void test_allow_all(void **state)

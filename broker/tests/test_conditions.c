@@ -7,7 +7,7 @@
 #define MIRRORED (STI_PRODUCE_CONDITIONAL | STI_PRODUCE_KEEP_OFFSETS)
 
 struct append {
-    uint32_t flags, struct_size;
+    uint32_t flags;
     int64_t expected;
     const char *headers[3]; /* a record for each; without any, one record without a header */
     int codec;
@@ -25,10 +25,6 @@ static struct sti_produce_row send_batch(struct fixture *fix, const struct appen
     p.slices[0] = sti_slice_borrow(data, len);
     p.rows[0].flags = append->flags;
     p.rows[0].expected_offset = append->expected;
-
-    if (append->struct_size != 0) {
-        p.rows[0].struct_size = append->struct_size;
-    }
 
     produce_send(fix, &p);
     produce_wait(&p);
@@ -150,10 +146,6 @@ static void test_headers(void **state)
         assert_refused(SEND(.headers = {"3", invalid[i]}), 1, "needs the header");
     }
     assert_int_equal(SEND(.flags = STI_PRODUCE_CONDITIONAL, .expected = 3).status, STI_OK);
-    /* The new fields of an older transport's row are not written. */
-    struct sti_produce_row old =
-        SEND(.headers = {"9"}, .struct_size = offsetof(struct sti_produce_row, expected_offset));
-    assert_true(old.status == STI_E_INVALID_ARGUMENT && old.log_end == 0);
 }
 
 static void test_a_mirror_keeps_offsets_and_timestamps(void **state)

@@ -332,9 +332,6 @@ static void consumers_cannot_use_a_queue_group(void **state)
     reload(fix);
     assert_int_equal(join_as(fix, &w.r, &eve, "g", "t"), STI_E_PRECONDITION);
 
-    worker_init(&w, "t");
-    w.beat.struct_size = offsetof(struct sti_group_heartbeat, flags); /* an older transport */
-    assert_int_equal(reader_poll(fix, &w.r), STI_E_PRECONDITION);
     assert_int_equal(classic_join(fix), STI_E_PRECONDITION);
     assert_int_equal(commit(fix, NULL, 0, 1), STI_E_NOT_FOUND);
     assert_int_equal(operate(fix, &o, STI_GROUP_OFFSETS), STI_E_NOT_FOUND);

@@ -421,9 +421,8 @@ static void lag_counts_unfinished_and_undelivered_records(void **state)
     assert_null(row->metadata);
 
     queue_call_init(&o, STI_GROUP_OFFSETS, 0);
-    o.rows[0].struct_size = offsetof(struct sti_group_row, delivered_end); /* an older transport */
     assert_int_equal(call_once(fix, &o), STI_OK);
-    assert_true(o.rows[0].offset == 2 && o.rows[0].delivered_end == 0 &&
+    assert_true(o.rows[0].offset == 2 && o.rows[0].delivered_end == 12 &&
                 o.rows[0].metadata == NULL);
 
     virtual_host_run(vh, 6 * TICK_US);

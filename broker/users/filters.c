@@ -53,7 +53,7 @@ static bool matches(const struct sti_acl_filter *filter, const struct sti_acl *a
     if (filter->principal != NULL && !principal_equals(acl->principal, filter->principal)) {
         return false;
     }
-    if (STI_HAS(filter, host) &&
+    if (filter->host != NULL &&
         strcmp(filter->host, principal_qualifier(acl->principal, "*")) != 0) {
         return false;
     }

@@ -177,12 +177,7 @@ static int quota_change(struct broker *broker, const struct catalog_image *image
                         struct sti_err *err)
 {
     const struct catalog_entries *access = image->access;
-
-    /* An older transport passes a shorter struct. */
-    struct sti_quota whole = {.request_percentage = STI_QUOTA_KEEP,
-                              .controller_mutation_rate = STI_QUOTA_KEEP};
-    const struct sti_quota *given =
-        memcpy(&whole, command->quota, MIN(command->quota->struct_size, sizeof whole));
+    const struct sti_quota *given = command->quota;
     char entry[ENTRY_SIZE], name[QUOTA_PAIR_SIZE];
     struct sti_quota old = {0};
     uint32_t count = quotas_count(access);

@@ -21,7 +21,7 @@
 #include "streamit/gateway.h"
 #include "streamit/transport.h"
 
-enum { RETRY_US = 1000000, HOSTS_AUTH_MINOR = 7 };
+enum { RETRY_US = 1000000 };
 
 /* What the broker keeps in the `state` of a call. */
 struct access_state {
@@ -457,16 +457,6 @@ static int command_check(struct broker *broker, const struct sti_access_command 
     if (count == 0 || count > STI_ACLS_MAX) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a request must have 1 to %u rules, not %u",
                            STI_ACLS_MAX, count);
-    }
-
-    /* An older plugin could take the host for a part of the name, and then deny nothing. */
-    bool lacks_hosts =
-        operation == STI_ACCESS_ADD_ACLS && broker->limits->auth.vtable->minor < HOSTS_AUTH_MINOR;
-    for (uint32_t i = 0; lacks_hosts && i < count; i++) {
-        if (principal_qualifier(command->acls[i]->principal, NULL) != NULL) {
-            return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s has no rules for a host",
-                               broker->limits->auth.name);
-        }
     }
 
     return STI_OK;

@@ -139,7 +139,7 @@ static const struct kernel_interface interfaces[] = {
     INTERFACE(HTTP, http, 0, unsubscribed, ONE, ALL),
     INTERFACE(METRICS, metrics, 0, export_now, MANY, ALL),
     INTERFACE(ASSIGNMENT, assignment, 0, assign, ONE, ALL),
-    INTERFACE(AUTH, auth, STI_AUTH_MINOR_MIN, exchange, MANY, NEVER),
+    INTERFACE(AUTH, auth, STI_AUTH_MINOR_MIN, has_user, MANY, NEVER),
     INTERFACE(IDENTITY, identity, 0, still_valid, MANY, NEVER),
     INTERFACE(OBJECTS, objects, 0, location, ONE, ADD_REMOVE),
     INTERFACE(VALIDATOR, validator, 0, check, MANY, ALL),

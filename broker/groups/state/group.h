@@ -322,13 +322,11 @@ static inline bool group_is_heartbeat(const struct sti_group_poll *call)
     return call->heartbeat != NULL;
 }
 
-/* True if a poll is the heartbeat of a worker. Older transports have no `flags`. */
+/* True if a poll is the heartbeat of a worker. */
 static inline bool group_is_queue_heartbeat(const struct sti_group_poll *call)
 {
     const struct sti_group_heartbeat *beat = call->heartbeat;
-    return beat != NULL &&
-           beat->struct_size >= offsetof(struct sti_group_heartbeat, flags) + sizeof beat->flags &&
-           (beat->flags & STI_HEARTBEAT_QUEUE) != 0;
+    return beat != NULL && (beat->flags & STI_HEARTBEAT_QUEUE) != 0;
 }
 
 /* The epoch in which the next change is stored. It does not overflow. */

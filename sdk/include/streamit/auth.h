@@ -77,7 +77,7 @@ extern "C" {
 #define STI_AUTH_MAJOR 0
 #define STI_AUTH_MINOR 8
 /* The oldest minor that is compatible with this header. Major 0 allows any change. */
-#define STI_AUTH_MINOR_MIN 5
+#define STI_AUTH_MINOR_MIN 7
 
 #define STI_AUTH_MANAGED 0x1u /* has users and rules: needs load, manage, login and reachable */
 /* With STI_AUTH_MANAGED. Has `exchange` and the commands about verifiers. `authenticate` knows the
@@ -86,8 +86,6 @@ extern "C" {
 /* `authorize` knows DESCRIBE_CONFIGS and ALTER_CONFIGS. Other plugins are asked for DESCRIBE and
  * ALTER instead. */
 #define STI_AUTH_CONFIGS 0x4u
-/* Reserved: it marks a plugin of 0.6 that wraps another one. Use identity.h instead. */
-#define STI_AUTH_OAUTH 0x8u
 /* Since 0.7. `authorize` knows IDEMPOTENT_WRITE of the cluster, and allows it at least to each
  * client that may write to some topic. With other plugins, every client gets a producer id. */
 #define STI_AUTH_PRODUCER_IDS 0x10u
