@@ -213,7 +213,7 @@ static void test_pool_sizes(void **state)
     assert_int_equal(pool_client_limit(&host, 1), 1);
     assert_int_equal(pool_client_limit(&host, INT64_MAX), INT64_MAX / 10 + 1);
 
-    host.abi_minor = 0;
+    host.node = NULL;
     assert_int_equal(pool_total(&host, POOL_REQUESTS, -1), 1 << 30);
     assert_int_equal(pool_client_limit(&host, 100), 50);
 }

@@ -488,7 +488,7 @@ void console_node(struct console_query *q)
 static void on_instance(struct sti_plugins_call *call, const struct sti_instance_info *info)
 {
     const struct console_query *q = call->user;
-    bool listens = STI_HAS(info, host);
+    bool listens = info->host != NULL;
 
     (void)json_array_append_new(
         q->work,

@@ -21,11 +21,6 @@ static const char *state_of(const struct sti_group_info *group)
     }
 }
 
-static bool has_causes(const struct sti_group_info *group)
-{
-    return group->struct_size > offsetof(struct sti_group_info, keeps_rebalancing);
-}
-
 struct group_work {
     struct sti_group_call call; /* first */
     struct sti_group_row row, *rows[1];
@@ -66,7 +61,7 @@ static void call(struct console_query *q, int operation, const char *group, cons
  * the records are only a lower bound. */
 static json_t *lag_of(const struct sti_group_info *group)
 {
-    return group->struct_size > offsetof(struct sti_group_info, lag_ms) && group->lag_records >= 0
+    return group->lag_records >= 0
                ? json_pack("[I,f]", (json_int_t)group->lag_records, (double)group->lag_ms / 1000)
                : json_null();
 }
@@ -107,9 +102,9 @@ static void on_groups(struct sti_group_call *call)
             (void)json_array_append(deletable, name);
         }
 
-        (void)json_array_append_new(
-            rows, json_pack("[o,s,i,o*]", name, state_of(group), (int)group->member_count,
-                            has_causes(group) && group->keeps_rebalancing ? json_true() : NULL));
+        (void)json_array_append_new(rows, json_pack("[o,s,i,o*]", name, state_of(group),
+                                                    (int)group->member_count,
+                                                    group->keeps_rebalancing ? json_true() : NULL));
     }
 
     const char *incomplete = call->err.msg[0] != '\0' ? call->err.msg : NULL;
@@ -144,7 +139,7 @@ static json_t *waits_of(const struct sti_group_info *group)
 {
     json_t *out = json_array();
 
-    for (uint32_t i = 0; STI_HAS(group, waits) && i < group->wait_count; i++) {
+    for (uint32_t i = 0; i < group->wait_count; i++) {
         const struct sti_group_wait *wait = group->waits[i];
         (void)json_array_append_new(
             out, json_pack("{s:b,s:o,s:I,s:o,s:i,s:I,s:i}", "ahead", wait->kind == STI_WAIT_AHEAD,
@@ -158,7 +153,7 @@ static json_t *waits_of(const struct sti_group_info *group)
 
 static json_t *rebalances_of(const struct sti_group_info *group)
 {
-    if (!STI_HAS(group, rebalances)) {
+    if (group->rebalances == NULL) {
         return json_null();
     }
 
@@ -227,10 +222,10 @@ static void on_group(struct sti_group_call *call)
             (void)json_array_append_new(rows, partition_of(group, group->rows[i]));
         }
 
-        /* The page recognizes a queue group by this key, also the page of an older node. */
+        /* The page recognizes a queue group by this key. */
         const char *key = group->kind == STI_GROUP_QUEUE ? "settings" : "consumer_settings";
         json_t *awaited =
-            STI_HAS(group, awaited_member) ? console_text(group->awaited_member) : NULL;
+            group->awaited_member != NULL ? console_text(group->awaited_member) : NULL;
         out =
             json_pack("{s:o,s:s,s:i,s:o,s:O,s:o,s:o,s:o*,s:o*}", "name", console_text(group->name),
                       "state", state_of(group), "count", (int)group->row_count, "members",

@@ -39,11 +39,11 @@ const struct pool_size pool_sizes[MEMORY_POOLS] = {
                          "the newest batches of partitions", 1, 256, NULL},
 };
 
-/* The facts of the node; all zero if the host has none of ABI 1.1. */
+/* The facts of the node; all zero if the host has none. */
 static const struct sti_node *node_of(const struct sti_host *host)
 {
     static const struct sti_node none;
-    return host != NULL && host->abi_minor >= 1 && host->node != NULL ? host->node : &none;
+    return host != NULL && host->node != NULL ? host->node : &none;
 }
 
 uint64_t pool_total(const struct sti_host *host, enum memory_pool pool, int64_t configured)

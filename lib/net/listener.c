@@ -65,8 +65,7 @@ void net_memory_unpublish(struct net_memory *memory)
 
 uint64_t net_node_bytes(const struct sti_host *host)
 {
-    bool known = host != NULL && host->abi_minor >= 1 && host->node != NULL &&
-                 host->node->memory_bytes_max != 0;
+    bool known = host != NULL && host->node != NULL && host->node->memory_bytes_max != 0;
     return known ? host->node->memory_bytes_max : UINT64_MAX;
 }
 

@@ -1,5 +1,5 @@
 /* usage.h -- keeps the counters of a client (streamit/broker_clients.h) with its connection, so
- * that a request needs no lookup. Each `usage` may be NULL: an older broker counts nothing. */
+ * that a request needs no lookup. Each `usage` may be NULL: then nothing is counted. */
 #ifndef STREAMIT_LIB_NET_USAGE_H
 #define STREAMIT_LIB_NET_USAGE_H
 
@@ -14,11 +14,7 @@ static inline struct sti_usage *net_usage_open(const struct sti_binding *binding
                                                const struct sti_request *request,
                                                const char *software)
 {
-    const struct sti_broker *broker = sti_broker_of(binding);
-    if (!STI_IFACE_HAS(broker, usage_open)) {
-        return NULL;
-    }
-    return broker->usage_open(binding->self, request, software);
+    return sti_broker_of(binding)->usage_open(binding->self, request, software);
 }
 
 /* Take another reference. @return `usage` */

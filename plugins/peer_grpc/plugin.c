@@ -163,7 +163,7 @@ extern const struct sti_plugin sti_plugin;
 STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {.magic = STI_PLUGIN_MAGIC,
                                                         .struct_size = sizeof(struct sti_plugin),
                                                         .abi_major = STI_ABI_MAJOR,
-                                                        .abi_minor = 0,
+                                                        .abi_minor = 1,
                                                         .flags = STI_PLUGIN_RESIDENT,
                                                         .name = "peer_grpc",
                                                         .version = "0.6.0",

@@ -12,8 +12,7 @@
  *
  * With every policy, an append also raises the target once a few MB are unsynced.
  * Syncing a whole segment at once would keep the file system so busy that appends to the
- * next segment would wait. Small logs are exempt, unless the append has STI_APPEND_SYNC_SOON, which
- * also lowers that amount.
+ * next segment would wait. Small logs are exempt.
  *
  * Even such a sync can keep a CPU for a millisecond while it submits the pages, and a network loop
  * may wait for that CPU. So between two syncs, the job starts the write-back of small appends in
@@ -43,7 +42,6 @@ enum {
     ROUNDS_MAX = 16,              /* syncs before the job yields its thread */
     UNSYNCED_BYTES_MAX = 4 << 20, /* in the active segment, before an early sync */
     SMALL_LOG_BYTES = 16 << 20,   /* a smaller log of one segment is not synced early */
-    SOON_BYTES = 256 << 10,       /* unsynced in the active segment, with STI_APPEND_SYNC_SOON */
     BEHIND_BYTES = 512 << 10,     /* a piece of the write-behind */
     BEHIND_US = 10000,            /* between two of them, in the whole store */
     STEP_SEGMENTS = 32,           /* a sync reports its progress after this many segments, */
@@ -157,14 +155,6 @@ void seglog_flush_appended(struct sti_storage_partition *part)
                atomic_load(&part->tick_job->state) == SEGLOG_JOB_IDLE) {
         seglog_job_arm(part->tick_job, sti_now_us(part->store->host) +
                                            (uint64_t)part->settings.flush_interval_ms * 1000u);
-    }
-}
-
-void seglog_flush_soon(struct sti_storage_partition *part)
-{
-    const struct seglog_segment *seg = seglog_segment_active(part);
-    if (seg->size - seg->synced_size >= SOON_BYTES) {
-        request_locked(part, part->written_end);
     }
 }
 

@@ -817,11 +817,6 @@ static int append_locked(struct sti_storage_partition *part, struct sti_storage_
 
         pthread_mutex_lock(&part->mu);
         seglog_flush_appended(part);
-
-        if ((op->flags & STI_APPEND_SYNC_SOON) != 0) {
-            seglog_flush_soon(part);
-        }
-
         seglog_flush_write_behind(part, first.len);
         pthread_mutex_unlock(&part->mu);
 

@@ -767,8 +767,6 @@ void seglog_flush_direct(struct sti_storage_partition *part, int64_t until);
 /* Raise the event `synced` if the durable end has moved, unless another thread is about to.
  * @locks part->mu held; released during the event */
 void seglog_flush_notify(struct sti_storage_partition *part);
-/* Apply STI_APPEND_SYNC_SOON after an append. @locks part->mu held */
-void seglog_flush_soon(struct sti_storage_partition *part);
 /* Post a write-behind if one is due after an append of `len` bytes; see flush.c.
  * @locks part->mu held */
 void seglog_flush_write_behind(struct sti_storage_partition *part, uint64_t len);

@@ -105,15 +105,6 @@ static inline void *kafka_broker_self(const struct kafka_request *request)
     return request->listener->broker.self;
 }
 
-/* A reload can put this plugin before an older broker.
- * @return STI_OK; STI_E_UNSUPPORTED if it lacks queue groups and the settings of groups */
-static inline int kafka_check_queues(const struct kafka_request *request, struct sti_err *err)
-{
-    return STI_IFACE_HAS(kafka_broker(request), queue_open)
-               ? STI_OK
-               : sti_err_set(err, STI_E_UNSUPPORTED, "this node has no queue groups: upgrade it");
-}
-
 /* If *host is NULL or "", which stands for this node, replace it and *port by the address that this
  * client should use. The host lasts as long as the request. */
 void kafka_node_address(const struct kafka_request *request, const char **host, int32_t *port);

@@ -299,7 +299,8 @@ static void test_groups_have_the_lag_that_the_broker_lists(void **state)
     (void)state;
     const struct sti_group_info group = {
         .struct_size = sizeof group, .name = "a\"b", .lag_records = 7, .lag_ms = 1500};
-    const struct sti_group_info unsafe = {.name = "\xc2\x9b\xe2\x80\x8f", .state = STI_GROUP_EMPTY};
+    const struct sti_group_info unsafe = {
+        .name = "\xc2\x9b\xe2\x80\x8f", .state = STI_GROUP_EMPTY, .lag_records = -1};
     const struct sti_group_info *groups[] = {&group, &unsafe};
     struct asked asked;
 

@@ -665,27 +665,6 @@ static int64_t append_behind(uint32_t batches, uint64_t not_before_us)
     return behind_bytes;
 }
 
-static void test_a_hint_causes_an_early_sync(void **state)
-{
-    enum { HALF = (128 << 10) / LEN + 1 };
-    struct sti_storage_settings settings = fx.settings;
-    (void)state;
-    settings.segment_bytes = 4 << 20;
-    append(0, 16);
-    assert_int_equal(fx.api->configure(part, &settings, NULL), STI_OK);
-
-    (void)append_behind(1, 0); /* it begins the second segment */
-    fx.append_flags = STI_APPEND_SYNC_SOON;
-    (void)append_behind(HALF, 0);
-    fx.append_flags = 0;
-    (void)append_behind(HALF, 0);
-    assert_int_equal(check_truth(), 16);
-
-    fx.append_flags = STI_APPEND_SYNC_SOON;
-    (void)append_behind(1, 0);
-    assert_int_equal(check_truth(), part->written_end);
-}
-
 static void test_write_behind_begins_in_a_small_log(void **state)
 {
     enum { PIECE = 512 << 10, HALF = PIECE / 2 / LEN + 1 };
@@ -820,7 +799,6 @@ int main(void)
         CASE(test_only_closed_segments_without_readers_leave_the_cache, setup),
         CASE(test_write_behind_syncs_nothing_but_can_fail, setup),
         CASE(test_write_behind_begins_in_a_small_log, setup),
-        CASE(test_a_hint_causes_an_early_sync, setup),
         CASE(test_background_syncs_leave_a_thread_free, setup),
         CASE(test_a_commit_does_not_wait_for_background_syncs, setup),
     };

@@ -413,7 +413,7 @@ bool rpc_node_address(const struct rpc_call *rpc, int32_t node_id, char host[RPC
                       int32_t *port);
 /* Get that address as "host:port", in `arena`. @return NULL if it is unknown */
 char *rpc_leader_hint(const struct rpc_call *rpc, struct net_arena *arena, int32_t node_id);
-/* Call sti_broker.locate. @return as that; STI_E_NOT_FOUND if the broker lacks it */
+/* Call sti_broker.locate. @return as that */
 int rpc_locate(const struct rpc_api *api, struct sti_location *location);
 /* Choose the advertised host of this listener. */
 void rpc_advertised_init(struct rpc_api *api);

@@ -167,10 +167,6 @@ static int alter_group(void *broker, struct sti_topic_change *call, struct sti_e
         .done = group_done,
         .user = alteration};
 
-    int rc = kafka_check_queues(request, err);
-    if (rc != STI_OK) {
-        return rc;
-    }
     return kafka_broker(request)->group_settings(broker, &alteration->group, err);
 }
 

@@ -98,12 +98,7 @@ void kafka_group_call_run(struct kafka_request *request)
     state->attempts++;
     memset(state->call.state, 0, sizeof state->call.state);
 
-    int rc =
-        (state->call.flags & STI_GROUP_OF_QUEUE) != 0 ? kafka_check_queues(request, &err) : STI_OK;
-    if (rc == STI_OK) {
-        rc = kafka_broker(request)->group_call(kafka_broker_self(request), &state->call, &err);
-    }
-
+    int rc = kafka_broker(request)->group_call(kafka_broker_self(request), &state->call, &err);
     if (rc != STI_OK) {
         state->call.status = rc;
         state->call.err = err;
@@ -147,11 +142,7 @@ int kafka_group_settings_read(struct kafka_request *request, struct sti_group_se
     call->request = &request->context;
     call->done = settings_done;
 
-    int rc = kafka_check_queues(request, &call->err);
-    if (rc == STI_OK) {
-        rc = kafka_broker(request)->group_settings(kafka_broker_self(request), call, &call->err);
-    }
-
+    int rc = kafka_broker(request)->group_settings(kafka_broker_self(request), call, &call->err);
     request->retry_after_ms = call->retry_after_ms;
     return rc == STI_OK ? call->status : rc;
 }

@@ -325,15 +325,9 @@ void kafka_handle_share_group_heartbeat(struct kafka_request *request)
 {
     const struct kafka_share_group_heartbeat_request *body = request->body;
     const char *problem = worker_problem(body);
-    struct sti_err err;
 
     if (problem != NULL) {
         refuse(request, KAFKA_INVALID_REQUEST, problem);
-        return;
-    }
-
-    if (kafka_check_queues(request, &err) != STI_OK) {
-        refuse(request, KAFKA_UNSUPPORTED_VERSION, err.msg);
         return;
     }
 

@@ -154,11 +154,8 @@ static void on_quota(void *arg, const struct sti_quota *quota)
 
         value_add(entry, keys[PRODUCE_RATE], (double)quota->produce_bytes_per_s);
         value_add(entry, keys[FETCH_RATE], (double)quota->fetch_bytes_per_s);
-
-        if (quota->struct_size >= sizeof *quota) {
-            value_add(entry, keys[TIME_RATE], quota->request_percentage);
-            value_add(entry, keys[MUTATION_RATE], quota->controller_mutation_rate);
-        }
+        value_add(entry, keys[TIME_RATE], quota->request_percentage);
+        value_add(entry, keys[MUTATION_RATE], quota->controller_mutation_rate);
     }
 }
 

@@ -38,12 +38,8 @@ int kafka_share_session_open(struct kafka_request *request, const char *group,
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
 
-    int rc = kafka_check_queues(request, err);
-    if (rc == STI_OK) {
-        rc = kafka_broker(request)->queue_open(kafka_broker_self(request), &request->context, group,
+    int rc = kafka_broker(request)->queue_open(kafka_broker_self(request), &request->context, group,
                                                out, err);
-    }
-
     if (rc != STI_OK) {
         free(session);
         return rc;

@@ -206,6 +206,15 @@ const struct kafka_served *kafka_served_find(int16_t key)
     return api;
 }
 
+static struct sti_usage *open_no_usage(void *self, const struct sti_request *request,
+                                       const char *software)
+{
+    (void)self;
+    (void)request;
+    (void)software;
+    return NULL;
+}
+
 static int setup(void **state)
 {
     static const struct sti_broker broker = {.authenticate = authenticate,
@@ -213,7 +222,8 @@ static int setup(void **state)
                                              .produce = produce,
                                              .fetch = fetch,
                                              .fetch_cancel = fetch_cancel,
-                                             .transaction = transaction};
+                                             .transaction = transaction,
+                                             .usage_open = open_no_usage};
     static uint8_t read_area[KAFKA_READ_BYTES];
     const struct net_conf net_conf = {.loops = 1};
     (void)state;

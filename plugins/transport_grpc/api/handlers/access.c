@@ -116,12 +116,8 @@ static void on_quota(void *arg, const struct sti_quota *quota)
     entry->of_client_id = quota->of_client_id;
     entry->producer_byte_rate = (double)quota->produce_bytes_per_s;
     entry->consumer_byte_rate = (double)quota->fetch_bytes_per_s;
-
-    /* An older plugin has a shorter struct, without these fields. */
-    if (quota->struct_size >= sizeof *quota) {
-        entry->request_percentage = quota->request_percentage;
-        entry->controller_mutation_rate = quota->controller_mutation_rate;
-    }
+    entry->request_percentage = quota->request_percentage;
+    entry->controller_mutation_rate = quota->controller_mutation_rate;
 }
 
 static void on_done(struct sti_access *call)

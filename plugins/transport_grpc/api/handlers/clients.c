@@ -69,10 +69,6 @@ static int begin(struct rpc_call *rpc, const Streamit__V1__ListClientsRequest *r
                  struct sti_err *err)
 {
     const struct sti_broker *broker = rpc_broker(rpc->api);
-    if (!STI_IFACE_HAS(broker, list_clients)) {
-        return sti_err_set(err, STI_E_UNSUPPORTED, "this node does not count clients: upgrade it");
-    }
-
     struct sti_list_clients *call = net_arena_alloc(&rpc->arena, 1, sizeof *call);
     if (call == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a call");

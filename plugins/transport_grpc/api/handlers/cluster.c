@@ -74,7 +74,7 @@ static void self_fill(struct rpc_call *rpc, const struct sti_cluster_info *info,
     host->health_visit(host->ctx, on_condition, &list);
 
     /* These depend on the caller's rights, so they are not among the conditions of the host. */
-    for (size_t i = 0; STI_HAS(info, missing_topics) && info->missing_topics[i] != NULL; i++) {
+    for (size_t i = 0; info->missing_topics != NULL && info->missing_topics[i] != NULL; i++) {
         char name[sizeof "topic_missing:" + STI_TOPIC_NAME_MAX];
         char detail[STI_TOPIC_NAME_MAX + 64];
         (void)snprintf(name, sizeof name, "topic_missing:%s", info->missing_topics[i]);

@@ -11,9 +11,6 @@ static int settings_call(struct rpc_call *rpc, struct sti_group_settings *call, 
     call->request = &rpc->request;
     sti_err_clear(err);
 
-    if (!STI_IFACE_HAS(broker, group_settings)) {
-        return sti_err_set(err, STI_E_UNSUPPORTED, "this broker has no settings for groups");
-    }
     return broker->group_settings(rpc->api->broker.self, call, err);
 }
 

@@ -716,7 +716,7 @@ static bool waits_out(struct rpc_call *rpc, const struct sti_group_info *from,
                       Streamit__V1__DescribeGroupResponse *response)
 {
     struct rpc_list list = {.arena = &rpc->arena};
-    for (uint32_t i = 0; STI_HAS(from, waits) && i < from->wait_count; i++) {
+    for (uint32_t i = 0; i < from->wait_count; i++) {
         const struct sti_group_wait *wait = from->waits[i];
         Streamit__V1__GroupWait *out = rpc_list_add(&list, sizeof *out);
         if (out == NULL) {
@@ -747,16 +747,15 @@ static void respond_description(struct rpc_call *rpc, const struct sti_group_inf
     response.epoch = from->epoch;
     response.type = type_of(from);
 
-    /* The struct of an older broker ends before these fields. */
     Streamit__V1__GroupRebalances rebalances = STREAMIT__V1__GROUP_REBALANCES__INIT;
-    if (STI_HAS(from, rebalances)) {
+    if (from->rebalances != NULL) {
         rebalances.count = from->rebalances->count;
         rebalances.first_ms = from->rebalances->first_ms;
         rebalances.last_ms = from->rebalances->last_ms;
         rebalances.departure = text(rpc, from->rebalances->departure);
         response.rebalances = &rebalances;
     }
-    if (STI_HAS(from, awaited_member)) {
+    if (from->awaited_member != NULL) {
         response.awaited_member = text(rpc, from->awaited_member);
     }
 

@@ -24,7 +24,7 @@ static void visit(struct sti_plugins_call *call, const struct sti_instance_info 
     entry->action = rpc_list_text(instances, info->action);
     entry->reason = rpc_list_text(instances, info->reason);
 
-    if (STI_HAS(info, host)) {
+    if (info->host != NULL) {
         entry->host = rpc_list_text(instances, info->host);
         entry->port = info->port;
     }

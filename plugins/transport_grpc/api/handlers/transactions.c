@@ -42,11 +42,6 @@ static void init_idempotent(struct rpc_call *rpc)
 
     sti_err_clear(&err);
     struct sti_init_producer *call = net_arena_alloc(&rpc->arena, 1, sizeof *call);
-    if (broker->init_producer == NULL) {
-        (void)sti_err_set(&err, STI_E_UNSUPPORTED, "this node does not support producer ids");
-        fail(rpc, STI_E_UNSUPPORTED, &err);
-        return;
-    }
     if (call == NULL) {
         fail(rpc, STI_E_NO_MEMORY, &err);
         return;

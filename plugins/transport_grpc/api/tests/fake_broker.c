@@ -948,6 +948,17 @@ REFUSE(refuse_records, sti_list_offsets)
 REFUSE(refuse_remote, sti_remote_call)
 REFUSE(refuse_plugins, sti_plugins_call)
 REFUSE(refuse_transaction, sti_transaction_call)
+REFUSE(refuse_group_settings, sti_group_settings)
+REFUSE(refuse_clients, sti_list_clients)
+
+static struct sti_usage *open_no_usage(void *self, const struct sti_request *request,
+                                       const char *software)
+{
+    (void)self;
+    (void)request;
+    (void)software;
+    return NULL;
+}
 
 static const struct sti_broker fake_vtable = {.iface = {.struct_size = sizeof fake_vtable,
                                                         .major = STI_BROKER_MAJOR,
@@ -982,7 +993,10 @@ static const struct sti_broker fake_vtable = {.iface = {.struct_size = sizeof fa
                                               .change_cluster = fake_change_cluster,
                                               .group_poll = fake_group_poll,
                                               .group_poll_cancel = fake_group_poll_cancel,
-                                              .group_call = fake_group_call};
+                                              .group_call = fake_group_call,
+                                              .group_settings = refuse_group_settings,
+                                              .usage_open = open_no_usage,
+                                              .list_clients = refuse_clients};
 
 const struct sti_iface *fake_broker_iface(void)
 {
