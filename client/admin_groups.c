@@ -202,17 +202,7 @@ static void queue_fill(struct group_block *block, const Streamit__V1__DescribeGr
 /* Count the records that a group has yet to finish. Records before the log start are gone. */
 static int64_t lag_of(const Streamit__V1__GroupOffset *p, int64_t committed)
 {
-    int64_t first = MAX(committed, p->log_start);
-    if (p->queue == NULL) {
-        return MAX(p->end - first, 0);
-    }
-    if (p->queue->lag_known) {
-        return p->queue->lag;
-    }
-
-    /* A node of 0.3.0 does not send the lag of a queue, so estimate it. */
-    int64_t next = MAX(first, p->queue->delivered_end);
-    return MIN(p->queue->unfinished, next - first) + MAX(p->end - next, 0);
+    return p->queue != NULL ? p->queue->lag : MAX(p->end - MAX(committed, p->log_start), 0);
 }
 
 static int describe_parse(struct client_request *req)

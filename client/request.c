@@ -549,8 +549,7 @@ static int ring_run(struct sti_client *client, struct client_request *any,
     while (rc == STI_OK && req.result != NULL && !ring_closed(req.result)) {
         const char *address = next_node(req.result);
         if (address[0] == '\0') {
-            rc = sti_err_set(err, STI_E_UNSUPPORTED,
-                             "a server is too old to list groups: upgrade servers before clients");
+            rc = sti_err_set(err, STI_E_UNSUPPORTED, "the response of a server names no next node");
             break;
         }
 

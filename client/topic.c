@@ -313,7 +313,7 @@ static int cluster_learn(struct client_refresh *r, const Streamit__V1__DescribeT
 
     size_t len = strlen(m->cluster_id);
     if (len != sizeof known->id - 1 || strspn(m->cluster_id, "0123456789abcdef") != len) {
-        return STI_OK; /* an older server sends no id */
+        return STI_OK; /* the response has no valid id */
     }
     if (known != NULL && strcmp(known->id, m->cluster_id) == 0) {
         return STI_OK;

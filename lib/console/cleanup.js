@@ -120,7 +120,6 @@ export const deleteTopics = () => cleanUp({
 
   async find(match) {
     const answers = await askLeaders({match, internal: 0, sizes: 1}), [{ids, found, topics}] = answers;
-    if (answers[0].match !== match) throw new Error('This node is too old to match a pattern.');
 
     return {more: found - topics.length, items: Array.from(topicsOf(answers).values(), topic => {
       const [, [, partitions, , , records, size]] = topicRow(topic), {name} = topic;

@@ -276,8 +276,6 @@ async function loadTopic(name, signal) {
 // The answers of all leaders to the query `topics`. The first names the others, also to a user who may not list nodes.
 async function askLeaders(args) {
   const first = await ask('topics', args);
-  if (!first.other_leaders) return askAll('topics', args); // a load balancer has chosen an older node
-
   const others = await Promise.all(Object.keys(first.other_leaders).map(node => ask('topics', {...args, node}).catch(() => null)));
   return [having(first, {lacksLeader: others.includes(null)}), ...others.filter(Boolean)];
 }
@@ -350,12 +348,8 @@ async function loadGroups(args = {}) {
   const answers = state.denied ? await askCoordinators(args) : await askAll('groups', args), groups = new Map();
 
   for (const answer of answers) {
-    // An older node ignores the pattern, and lists all its groups.
-    if (args.match && answer.match !== args.match) having(answer, {groups: [], count: 0, incomplete: 'a node is too old to match a pattern'});
-
-    const lags = new Map(Object.entries(answer.lag));  // a node of version 0.2.0 has other keys, and ignores the topic
+    const lags = new Map(Object.entries(answer.lag));
     for (const [name, word, members, keepsRebalancing] of answer.groups) {
-      if (args.topic && !lags.has(name)) continue;
       const lag = lags.get(name), isPartial = lag?.[1] < 0, samples = lag && !isPartial ? sampleLag(name, lag[0], args.topic) : [];
       groups.set(name, {name, word, members, isQueue: answer.queues?.includes(name), mayDelete: answer.deletable?.includes(name),
         keepsRebalancing, lag, isPartial, samples, isBehind: lag?.[0] > 0 && (!members || lag[1] >= BEHIND_S || isPartial || forwarderProblems(name).length > 0)});

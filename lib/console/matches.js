@@ -65,7 +65,7 @@ export class Matcher {
   // The fields that were looked for in JSON, but never found.
   get missing() { return this.filter.comparisons.filter(one => one.sawJson && !one.sawField).map(one => `${one.subject}.${one.path}`); }
 
-  // A large record comes in pieces, and a node of version 0.4 sends only previews.
+  // A large record comes in pieces.
   async record({topic, partition}, [offset, timestamp, ...pieces], signal) {
     const isWhole = pieces.length === 3 && pieces.every(piece => !piece || piece[1].length === 2 * piece[0]);
     const parts = isWhole ? pieces.map(piece => piece && unhex(piece[1])) : await loadRecord({topic, partition, offset}, () => !signal.aborted);

@@ -79,17 +79,7 @@ static struct console_peer *connect_to(struct console *console, int32_t node_id,
 /* End a forwarded action, and say what its error means for the user. */
 static void action_fail(struct console_query *q, int status, const struct sti_err *err)
 {
-    /* A console gives the plain text of this status if it does not know the name of the query. */
-    char unknown[64];
-    (void)snprintf(unknown, sizeof unknown, "node %d: %s", q->node_id,
-                   sti_status_text(STI_E_NOT_FOUND));
-
-    if (strcmp(err->msg, unknown) == 0) {
-        status = sti_err_set(
-            &q->err, STI_E_UNSUPPORTED,
-            "node %d has an older version without actions: upgrade it, or use the command line",
-            q->node_id);
-    } else if (status == STI_E_TIMED_OUT || status == STI_E_CONNECTION_LOST) {
+    if (status == STI_E_TIMED_OUT || status == STI_E_CONNECTION_LOST) {
         (void)sti_err_set(&q->err, status, "%.200s; the change may still take effect", err->msg);
     } else {
         q->err = *err;

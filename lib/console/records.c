@@ -11,8 +11,7 @@
  * The node decodes no record, so the page applies its filter itself. It asks with `whole`: the step
  * then returns many records as `record` does. `key` and `contains` only leave out records that
  * cannot match. A record passes `contains` if it has that text in any case, or may show it after
- * decoding. With `whole`, a part with a schema id also passes `key` and `text`. Without it, the
- * result names such an id in `schema_id`; pages of version 0.5 need that, and `text`.
+ * decoding. With `whole`, a part with a schema id also passes `key` and `text`.
  *
  * With `since` or `until`, only records with a timestamp in that range match; `until` is exclusive.
  * With `keyless`, the step returns no records, and counts those without a key.
@@ -61,7 +60,6 @@ struct records {
     size_t key_len, text_len, contains_len, limit;
     bool contains_slash, contains_non_ascii;
     bool last, whole, key_is_integer;
-    int32_t schema_id; /* 0: none was seen */
     size_t whole_bytes;
     int64_t key_integer;
     int64_t pos;         /* of the piece of a whole record; -1 for a list */
@@ -169,21 +167,15 @@ static bool has_key(const struct records *work, const uint8_t *key, size_t len)
     return bits == (uint64_t)work->key_integer;
 }
 
-/* Note the schema id of a key or value. @return true if the page decides whether it matches */
-static bool defer_to_page(struct records *work, const uint8_t *data, size_t len)
+/* True if a key or value has a schema id, and the page decides whether it matches. */
+static bool defer_to_page(const struct records *work, const uint8_t *data, size_t len)
 {
-    if (data == NULL || len < 5 || data[0] != 0) {
+    if (!work->whole || data == NULL || len < 5 || data[0] != 0) {
         return false;
     }
 
     struct cursor in = cursor_of_bytes(data + 1, len - 1);
-    int32_t id = (int32_t)cursor_get32(&in);
-    if (id <= 0) {
-        return false;
-    }
-
-    work->schema_id = id;
-    return work->whole;
+    return (int32_t)cursor_get32(&in) > 0;
 }
 
 static void lower_case_copy(char *out, const uint8_t *data, size_t len)
@@ -411,14 +403,14 @@ static void finish(struct records *work, int rc)
 
     q->status = rc;
     q->err = work->err;
-    q->work = rc != STI_OK
-                  ? NULL
-                  : console_dump(json_pack(
-                        "{s:I,s:I,s:I,s:I,s:I,s:i,s:O,s:o*}", "start", (json_int_t)work->start,
-                        "end", (json_int_t)work->end, "from", (json_int_t)work->from, "next",
-                        (json_int_t)work->next, "skipped", (json_int_t)work->skipped, "schema_id",
-                        work->schema_id, "records", work->out, "keyless",
-                        work->keyless < 0 ? NULL : json_integer(work->keyless)));
+    q->work =
+        rc != STI_OK
+            ? NULL
+            : console_dump(json_pack(
+                  "{s:I,s:I,s:I,s:I,s:I,s:O,s:o*}", "start", (json_int_t)work->start, "end",
+                  (json_int_t)work->end, "from", (json_int_t)work->from, "next",
+                  (json_int_t)work->next, "skipped", (json_int_t)work->skipped, "records",
+                  work->out, "keyless", work->keyless < 0 ? NULL : json_integer(work->keyless)));
     json_decref(work->out);
     sti_batch_iter_fini(&work->iter);
     fair_queue_leave(&q->console->readers, work->fair_task.client_key);

@@ -14,7 +14,7 @@ const session = {
   isPassword: false, // the token is the password itself, which a logout must not revoke
   user: null,      // the principal; null without a login
   hasAuth: null,   // the node has an auth plugin; null until it has said so
-  rights: [],      // null: there are no limits, or the node is too old to name them
+  rights: [],      // null: there are no limits
   about: '',       // the topic or group of `rights`, as a query
   isLocked: false, // the login page is shown, and nothing is polled
 };
@@ -84,8 +84,7 @@ async function pollSession() {
     having(session, {user, hasAuth: auth, rights: auth ? rights : null});
   } catch (error) {
     if (error.status === 403 && error.login) return showLogin(); // anonymous clients cannot use this host name
-    if (error.status !== 404) throw error;
-    session.rights = null; // a load balancer has chosen an older node
+    throw error;
   }
   showSession();
 }

@@ -64,9 +64,7 @@ int cli_registry_locate(const struct cli *cli, json_t **out, struct sti_err *err
     *out = NULL;
     request.only_http = true;
     int rc = cli_try_call(cli, "ListPlugins", &request.base, STI_CALL_IDEMPOTENT, &response, err);
-
-    /* Only a node that is too old for a registry refuses this call. */
-    if (rc != STI_OK && rc != STI_E_PERMISSION_DENIED && rc != STI_E_UNSUPPORTED) {
+    if (rc != STI_OK) {
         return rc;
     }
 

@@ -34,13 +34,7 @@ static int progress_request(struct cli *cli, const char *topic, json_t **out, st
         request.topic = (char *)(uintptr_t)topic;
     }
 
-    int rc = cli_try_call(cli, "ChangeCluster", &request.base, STI_CALL_IDEMPOTENT, out, err);
-    if (rc == STI_E_INVALID_ARGUMENT) {
-        return sti_err_set(err, STI_E_UNSUPPORTED,
-                           "the node is too old to report the progress of moves: use "
-                           "`streamit topic reassign --status`");
-    }
-    return rc;
+    return cli_try_call(cli, "ChangeCluster", &request.base, STI_CALL_IDEMPOTENT, out, err);
 }
 
 /* Returns a fenced node that one of `copies` goes to, or -1 if none is known. */
@@ -264,7 +258,7 @@ int cli_moves_status(struct cli *cli)
 
     sti_admin_topics_free(topics);
 
-    /* An older node reports no progress. The list is useful without it. */
+    /* The list is useful without the progress, so an error is ignored. */
     json_t *response = NULL;
     if (moving) {
         (void)progress_request(cli, NULL, &response, &err);

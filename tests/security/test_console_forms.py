@@ -165,11 +165,6 @@ class Forms(BrowserCase):
         keys.fill(confirm="6 groups")
         self.assertEqual((keys.submit(), self.groups()), ("Deleted 6 groups.", ["new", "old-busy", "streamit.old-"]))
 
-        # A node of version 0.5 ignores the pattern.
-        keys.page.run("window.askNew = ask; ask = (what, {match, ...args} = {}) => askNew(what, args)")
-        keys.do("Delete by", pattern="x*")
-        self.assertRegex(self.dialog_text(keys), r"(?s)No group that.*too old")
-
     def test_with_logins(self):
         keys = self.start(secured=True)
         self.populate("g", "g-own", "g-revoked")
