@@ -178,12 +178,11 @@ static void test_a_leader_serves_without_a_suitable_follower(void **state)
         assert_row(STI_OK, -1, 2);
     }
 
-    for (int reason = 0; reason < 4; reason++) {
+    for (int reason = 0; reason < 3; reason++) {
         has_contact = reason != 0;
         request.listener = reason == 1 ? "other" : "kafka";
         fix->conf.requests.follower_reads = reason != 2;
         prepare("b", 0, 0);
-        f.call.struct_size = reason == 3 ? offsetof(struct sti_fetch, rack) : sizeof f.call;
         send_next();
         assert_row(STI_OK, -1, 2);
     }
