@@ -239,7 +239,7 @@ const struct cli_command cli_retry_failed = {
     run_retry, options};
 
 const struct cli_command cli_discard_failed = {
-    "group discard", "finish failed records of a queue group without a delivery",
+    "group discard", "finish failed records of a queue group without a retry",
     "The records stay in their topic, but `group retry` no longer finds them.\n\n"
     "Example:\n"
     "  streamit group discard workers --topic jobs --partition 0 --offset 17\n",

@@ -454,9 +454,11 @@ class Manual(Edge):
             "cluster recover",
             "doctor",
         )
-        secured = ("login", "user ", "acl ")  # tests/security/test_client.py runs these
+        secured = ("login", "logout", "user ", "acl ")  # the tests in tests/security run these
         # test_cli_remote.py runs these.
         tiered = ("topic upload", "topic list-remote", "topic verify-remote", "topic restore")
+        # These need the topic of a removed plugin, or a queue group with failed records.
+        prepared = ("topic release", "group failed", "group retry", "group discard")
         for name, text in help_of.items():
             self.assertEqual(text.count("\nExample:\n"), 1, name)
             self.assertLessEqual(max(map(len, text.splitlines())), 80, name)
@@ -472,7 +474,7 @@ class Manual(Edge):
                 )
                 if name == "dev":
                     line += " --kafka-port 0 --interactive < /dev/null"
-                if name in alone + tiered or name.startswith(secured):
+                if name in alone + tiered + prepared or name.startswith(secured):
                     continue
                 if name == "group describe":  # the group of the examples
                     self.cli(
