@@ -240,9 +240,7 @@ static const struct broker_module modules[] = {
                       {"markers", broker_transactions_serve_markers}}},
     {STATE(gateway), .init = broker_gateway_init, .start = broker_gateway_start,
      .stop = broker_gateway_stop, .wait = broker_gateway_stopped, .fini = broker_gateway_fini,
-     .peer_methods = {{"gateway", forward_serve},
-                      {"dead_letters", forward_serve},
-                      {"member", group_call_serve}}},
+     .peer_methods = {{"gateway", forward_serve}, {"member", group_call_serve}}},
     {STATE(queues), .init = broker_queues_init, .start = broker_queues_start,
      .drain = broker_queues_drain, .stop = broker_queues_stop, .wait = broker_queues_stopped,
      .fini = broker_queues_fini},
@@ -329,17 +327,14 @@ static const struct broker_cluster_callbacks cluster_callbacks = {.joined = on_j
 
 static bool create_internal_topic(struct broker *broker, const char *name)
 {
-    const struct catalog_image *image = catalog_get(broker->catalog);
     struct state_topic *state_topic = NULL;
 
     if (strcmp(name, CATALOG_OFFSETS_TOPIC) == 0) {
         state_topic = &broker->groups->coordinator.topic;
-    } else if (strcmp(name, CATALOG_TRANSACTIONS_TOPIC) == 0 &&
-               catalog_level_finalized(image, CATALOG_LEVEL_TRANSACTIONS)) {
+    } else if (strcmp(name, CATALOG_TRANSACTIONS_TOPIC) == 0) {
         state_topic = &broker->transactions->coordinator.topic;
     }
 
-    catalog_unref(image);
     if (state_topic != NULL) {
         int32_t index, leader;
         (void)state_topic_find(state_topic, "", &index, &leader,

@@ -537,7 +537,7 @@ int catalog_level_require(const struct catalog_image *image, uint32_t level, con
         return STI_OK;
     }
 
-    if (catalog_level_is_pending(image, level)) {
+    if (image->lowest_level >= level) { /* the cluster will finalize it by itself */
         return sti_err_set(
             err, STI_E_UNAVAILABLE,
             "%s are not available until all nodes of the new cluster have joined; try again",

@@ -21,39 +21,23 @@ struct Streamit__Internal__RemoteRow;
  * writes a command, a file or a peer call that the previous release cannot read. It uses the new
  * format only after the cluster has finalized that level (catalog_level_finalized). The `version`
  * of a command is the level that it needs; every node refuses the command until that level is
- * finalized. */
+ * finalized.
+ *
+ * A node serves only from CATALOG_LEVEL_SERVING on (cluster/levels.c), so requests check no level
+ * up to that one. Commands still do, because stored logs replay through every level. */
 enum {
     CATALOG_LEVEL_COMPARE_LOGS = 3,    /* rules for data folders that may be copies */
     CATALOG_LEVEL_SPREAD_FAILOVER = 3, /* elections even out the leaders of a topic */
-    CATALOG_LEVEL_TOPIC_OWNERS = 3,    /* a topic stores the client that created it */
-    CATALOG_LEVEL_TOPIC_LIMITS = 3,    /* commands that add partitions carry their limits */
-    CATALOG_LEVEL_SPLIT_GROUPS = 3,    /* members of KIP-848, and zero bytes in offset metadata */
-    CATALOG_LEVEL_CLASSIC_GROUPS = 3,  /* groups whose members compute the assignment */
     CATALOG_LEVEL_PRODUCER_KEY = 3,    /* producer IDs have owners */
-    CATALOG_LEVEL_KAFKA_SETTINGS = 3,  /* the topic settings that only Kafka's tools need */
-    CATALOG_LEVEL_KAFKA_ACCESS = 3,    /* SCRAM verifiers, more operations, quotas */
-    CATALOG_LEVEL_TRANSACTIONS = 3,    /* markers, and the topic of their coordinators */
-    CATALOG_LEVEL_FENCED_JOINS = 3,  /* new partitions do not keep a fenced node from registering */
-    CATALOG_LEVEL_TIERING = 4,       /* remote logs in an object store */
-    CATALOG_LEVEL_STORAGE_MOVES = 4, /* the storage of a topic can be altered */
-    CATALOG_LEVEL_VOLATILE_MOVES = 5, /* coordinators store that a partition has moved to memory */
-    CATALOG_LEVEL_KAFKA_RULES = 5,    /* rules with Kafka's meaning, or a subject */
-    CATALOG_LEVEL_CONDITIONS = 5,     /* conditional appends, and append.mode */
-    CATALOG_LEVEL_VALIDATORS = 5,     /* the topic setting validator */
-    CATALOG_LEVEL_FOLLOWER_READS = 5, /* followers serve consumers */
-    CATALOG_LEVEL_KEPT_OBJECTS = 5,   /* manifests are set aside, and uploads can be stopped */
-    CATALOG_LEVEL_FOUR_QUOTAS = 5,    /* stored quotas of time and of topic changes */
-    CATALOG_LEVEL_QUEUES = 5,         /* queue groups, and the settings of groups */
-    CATALOG_LEVEL_LAST_COPIES = 6,    /* an unclean election keeps may_lack_records */
-    CATALOG_LEVEL_MIXED_GROUPS = 6,   /* classic members and those of KIP-848 share a group */
-    CATALOG_LEVEL_GROUP_SESSIONS = 6, /* the settings of a group that begin with consumer. */
-    CATALOG_LEVEL_RECORD_LIMIT = 6,   /* the topic setting max.decompressed.message.bytes */
-    CATALOG_LEVEL_SITE_RULES = 6,     /* rules for a host, and quotas of a user's client ID */
-    CATALOG_LEVEL_GATEWAY = 6,        /* the peer method "gateway" */
-    CATALOG_LEVEL_KEPT_DRAINS = 6,    /* a drain gives no leader to another drained node */
+    CATALOG_LEVEL_FENCED_JOINS = 3, /* new partitions do not keep a fenced node from registering */
+    CATALOG_LEVEL_TIERING = 4,      /* remote logs in an object store */
+    CATALOG_LEVEL_QUEUES = 5,       /* the settings of groups */
+    CATALOG_LEVEL_LAST_COPIES = 6,  /* an unclean election keeps may_lack_records */
+    CATALOG_LEVEL_KEPT_DRAINS = 6,  /* a drain gives no leader to another drained node */
     CATALOG_LEVEL_REPAIR = 6, /* automatic moves, and moves that end while a replica is down */
     CATALOG_LEVEL_SYNCED_MOVES = 7,   /* a move drops replicas only after the others have synced */
     CATALOG_LEVEL_NEXT_LEADER = 7,    /* a leader that gives up is followed by the next replica */
+    CATALOG_LEVEL_SERVING = 7,        /* every cluster finalizes this level by itself */
     CATALOG_LEVEL_SHARED_JOURNAL = 8, /* small appends share the sync of one journal */
     CATALOG_LEVEL_DEFAULT_SYNCS = 8,  /* elections rely on the default flush.policy */
     CATALOG_LEVEL_ARRIVALS = 8,       /* the topic setting retention.basis */
@@ -69,16 +53,9 @@ static inline bool catalog_level_finalized(const struct catalog_image *image, ui
     return image->level >= level;
 }
 
-/* True if the cluster is new, and will finalize `level` by itself once all its nodes have
- * joined. */
-static inline bool catalog_level_is_pending(const struct catalog_image *image, uint32_t level)
-{
-    return !catalog_level_finalized(image, level) && image->lowest_level >= level;
-}
-
 /* Check that a request may use a feature of `level`.
  * @param features  their name in the plural, for the message
- * @return STI_OK; STI_E_UNAVAILABLE while the level is pending; STI_E_UNSUPPORTED */
+ * @return STI_OK; STI_E_UNAVAILABLE while a new cluster waits for its nodes; STI_E_UNSUPPORTED */
 int catalog_level_require(const struct catalog_image *image, uint32_t level, const char *features,
                           struct sti_err *err);
 

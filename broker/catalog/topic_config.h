@@ -22,7 +22,6 @@ enum {
 
 #define TOPIC_CONFIG_APPEND_MODE "append.mode"
 
-/* This setting needs CATALOG_LEVEL_QUEUES. */
 #define TOPIC_CONFIG_DEAD_LETTERS     "errors.deadletterqueue.group.enable"
 #define TOPIC_CONFIG_VALIDATOR        "validator"
 #define TOPIC_CONFIG_VALIDATOR_CONFIG "validator.config"
@@ -84,9 +83,7 @@ struct topic_setting {
     const char *unit;         /* see lib/base/units.h */
     const char *const *words; /* terminated by NULL */
 
-    const struct topic_feature *needs;     /* to store a value; NULL: nothing */
-    const char *off;                       /* a value that does not use that feature, or NULL */
-    const struct topic_feature *off_needs; /* replaces `needs` for that value */
+    const struct topic_feature *needs; /* to store a value; NULL: nothing */
 };
 
 /* The table, in topic_settings.c. */

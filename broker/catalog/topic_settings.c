@@ -20,15 +20,6 @@ const char *const topic_config_codecs[] = {"producer", "uncompressed", "gzip", "
                                            "lz4",      "zstd",         NULL};
 
 static const struct topic_feature arrivals = {CATALOG_LEVEL_ARRIVALS, "choices of retention.basis"};
-static const struct topic_feature conditions = {CATALOG_LEVEL_CONDITIONS, "conditional appends"};
-static const struct topic_feature dead_letters = {CATALOG_LEVEL_QUEUES, "dead letters"};
-static const struct topic_feature kafka_settings = {CATALOG_LEVEL_KAFKA_SETTINGS,
-                                                    "Kafka-only settings"};
-static const struct topic_feature record_limits = {CATALOG_LEVEL_RECORD_LIMIT,
-                                                   "limits on decompressed records"};
-static const struct topic_feature stopped_uploads = {CATALOG_LEVEL_KEPT_OBJECTS, "stopped uploads"};
-static const struct topic_feature tiering = {CATALOG_LEVEL_TIERING, "tiered topics"};
-static const struct topic_feature validators = {CATALOG_LEVEL_VALIDATORS, "validators"};
 
 #define NO_EFFECT "No effect. It is stored for Kafka's tools."
 
@@ -43,7 +34,6 @@ const struct topic_setting topic_settings[] = {
      .def = "any",
      .words = topic_config_append_modes,
      .scope = SCOPE_TOPIC_ONLY,
-     .needs = &conditions,
      .skips_default = true,
      .help = "Which appends are accepted. conditional: only records that name the offset which "
              "they must get. mirror: only the copies of streamit-mirror. Only for a single topic."},
@@ -62,8 +52,6 @@ const struct topic_setting topic_settings[] = {
      .type = SETTING_WORD,
      .def = "producer",
      .words = topic_config_codecs,
-     .needs = &kafka_settings,
-     .off = "producer",
      .help = "Record batches are stored as the producer compressed them. Other values than "
              "producer have no effect."},
 
@@ -123,9 +111,6 @@ const struct topic_setting topic_settings[] = {
      .min = -2,
      .max = INT64_MAX,
      .unit = "bytes",
-     .needs = &tiering,
-     .off = "-2",
-     .off_needs = &kafka_settings,
      .help = "With remote.storage.enable: beyond this size, a replica deletes its oldest segments "
              "that are uploaded. -1: no limit. -2: the same as retention.bytes."},
 
@@ -136,9 +121,6 @@ const struct topic_setting topic_settings[] = {
      .min = -2,
      .max = INT64_MAX,
      .unit = "ms",
-     .needs = &tiering,
-     .off = "-2",
-     .off_needs = &kafka_settings,
      .help = "With remote.storage.enable: how long a replica keeps records that are uploaded. On a "
              "low disk they are deleted earlier. -1: no limit. -2: the same as retention.ms."},
 
@@ -240,9 +222,6 @@ const struct topic_setting topic_settings[] = {
      .def = "false",
      .words = topic_config_bools,
      .scope = SCOPE_TOPIC_ONLY,
-     .needs = &tiering,
-     .off = "false",
-     .off_needs = &kafka_settings,
      .help = "Must be true to turn off remote.storage.enable, which deletes the records in the "
              "object store."},
 
@@ -252,9 +231,6 @@ const struct topic_setting topic_settings[] = {
      .def = "false",
      .words = topic_config_bools,
      .scope = SCOPE_TOPIC_ONLY,
-     .needs = &tiering,
-     .off = "false",
-     .off_needs = &kafka_settings,
      .help = "Whether records are uploaded to the object store, and read from there when the "
              "replicas have deleted them. Only for a single topic, not for the whole cluster."},
 
@@ -265,7 +241,6 @@ const struct topic_setting topic_settings[] = {
      .min = 0,
      .max = INT64_MAX,
      .unit = "ms",
-     .needs = &tiering,
      .help = "With remote.storage.enable: records are uploaded when their segment is closed, or "
              "after this time, or after a shorter local.retention.ms or retention.ms."},
 
@@ -340,7 +315,6 @@ const struct topic_setting topic_settings[] = {
      .min = -1,
      .max = 9,
      .group = SETTINGS_KAFKA,
-     .needs = &kafka_settings,
      .help = NO_EFFECT},
 
     {.key = "compression.lz4.level",
@@ -349,7 +323,6 @@ const struct topic_setting topic_settings[] = {
      .min = 1,
      .max = 17,
      .group = SETTINGS_KAFKA,
-     .needs = &kafka_settings,
      .help = NO_EFFECT},
 
     {.key = "compression.zstd.level",
@@ -358,7 +331,6 @@ const struct topic_setting topic_settings[] = {
      .min = -131072,
      .max = 22,
      .group = SETTINGS_KAFKA,
-     .needs = &kafka_settings,
      .help = NO_EFFECT},
 
     {.key = TOPIC_CONFIG_DEAD_LETTERS,
@@ -366,7 +338,6 @@ const struct topic_setting topic_settings[] = {
      .def = "false",
      .words = topic_config_bools,
      .group = SETTINGS_KAFKA,
-     .needs = &dead_letters,
      .skips_default = true,
      .help = NO_EFFECT},
 
@@ -376,7 +347,6 @@ const struct topic_setting topic_settings[] = {
      .min = 0,
      .max = INT64_MAX,
      .group = SETTINGS_KAFKA,
-     .needs = &kafka_settings,
      .help = NO_EFFECT},
 
     {.key = "flush.messages",
@@ -385,7 +355,6 @@ const struct topic_setting topic_settings[] = {
      .min = 1,
      .max = INT64_MAX,
      .group = SETTINGS_KAFKA,
-     .needs = &kafka_settings,
      .help = "Any value but the default has the effect of flush.policy=commit."},
 
     {.key = "flush.ms",
@@ -394,7 +363,6 @@ const struct topic_setting topic_settings[] = {
      .min = 0,
      .max = INT64_MAX,
      .group = SETTINGS_KAFKA,
-     .needs = &kafka_settings,
      .help = "Records are synced to disk within this time, or sooner if flush.policy requires it. "
              "0 has the effect of flush.policy=commit."},
 
@@ -403,7 +371,6 @@ const struct topic_setting topic_settings[] = {
      .def = "",
      .is_list = true,
      .group = SETTINGS_KAFKA,
-     .needs = &kafka_settings,
      .help = NO_EFFECT},
 
     {.key = "leader.replication.throttled.rate",
@@ -413,7 +380,6 @@ const struct topic_setting topic_settings[] = {
      .max = INT64_MAX,
      .scope = SCOPE_CLUSTER_ONLY,
      .group = SETTINGS_KAFKA,
-     .needs = &kafka_settings,
      .help = NO_EFFECT},
 
     {.key = "leader.replication.throttled.replicas",
@@ -421,7 +387,6 @@ const struct topic_setting topic_settings[] = {
      .def = "",
      .is_list = true,
      .group = SETTINGS_KAFKA,
-     .needs = &kafka_settings,
      .help = NO_EFFECT},
 
     {.key = "max.decompressed.message.bytes",
@@ -432,9 +397,6 @@ const struct topic_setting topic_settings[] = {
      .max = 2147483639,
      .unit = "bytes",
      .group = SETTINGS_KAFKA,
-     .needs = &record_limits,
-     .off = "2147483639",
-     .off_needs = &kafka_settings,
      .help = "Limit on the key, value and headers of each new record in a compressed batch."},
 
     {.key = "message.downconversion.enable",
@@ -442,14 +404,12 @@ const struct topic_setting topic_settings[] = {
      .def = "true",
      .words = topic_config_bools,
      .group = SETTINGS_KAFKA,
-     .needs = &kafka_settings,
      .help = NO_EFFECT},
 
     {.key = "message.format.version",
      .type = SETTING_NAME,
      .def = "3.0-IV1",
      .group = SETTINGS_KAFKA,
-     .needs = &kafka_settings,
      .help = NO_EFFECT},
 
     {.key = "preallocate",
@@ -457,7 +417,6 @@ const struct topic_setting topic_settings[] = {
      .def = "false",
      .words = topic_config_bools,
      .group = SETTINGS_KAFKA,
-     .needs = &kafka_settings,
      .help = NO_EFFECT},
 
     {.key = "remote.copy.lag.bytes",
@@ -466,7 +425,6 @@ const struct topic_setting topic_settings[] = {
      .min = -1,
      .max = INT64_MAX,
      .group = SETTINGS_KAFKA,
-     .needs = &kafka_settings,
      .help = NO_EFFECT},
 
     {.key = "remote.copy.lag.ms",
@@ -475,7 +433,6 @@ const struct topic_setting topic_settings[] = {
      .min = -1,
      .max = INT64_MAX,
      .group = SETTINGS_KAFKA,
-     .needs = &kafka_settings,
      .help = NO_EFFECT},
 
     {.key = CATALOG_COPY_DISABLE,
@@ -484,9 +441,6 @@ const struct topic_setting topic_settings[] = {
      .words = topic_config_bools,
      .scope = SCOPE_TOPIC_ONLY,
      .group = SETTINGS_KAFKA,
-     .needs = &stopped_uploads,
-     .off = "false",
-     .off_needs = &kafka_settings,
      .help = "With remote.storage.enable: stops the uploads. Uploaded records stay readable, and "
              "newer ones stay on the disks until retention deletes them."},
 
@@ -497,7 +451,6 @@ const struct topic_setting topic_settings[] = {
      .max = INT64_MAX,
      .scope = SCOPE_CLUSTER_ONLY,
      .group = SETTINGS_KAFKA,
-     .needs = &kafka_settings,
      .help = "If it is set, it replaces broker.move_bytes_per_s on all nodes. 0 pauses the moves."},
 
     {.key = "segment.index.bytes",
@@ -506,7 +459,6 @@ const struct topic_setting topic_settings[] = {
      .min = 4,
      .max = INT32_MAX,
      .group = SETTINGS_KAFKA,
-     .needs = &kafka_settings,
      .help = NO_EFFECT},
 
     {.key = "segment.jitter.ms",
@@ -515,7 +467,6 @@ const struct topic_setting topic_settings[] = {
      .min = 0,
      .max = INT64_MAX,
      .group = SETTINGS_KAFKA,
-     .needs = &kafka_settings,
      .help = NO_EFFECT},
 
     {.key = TOPIC_CONFIG_VALIDATOR,
@@ -524,7 +475,6 @@ const struct topic_setting topic_settings[] = {
      .max = TOPIC_CONFIG_STORAGE_MAX,
      .scope = SCOPE_TOPIC_ONLY,
      .group = SETTINGS_VALIDATOR,
-     .needs = &validators,
      .skips_default = true,
      .help = "Validator instance that accepts or refuses each produced record. Empty: none. Only "
              "for a single topic."},
@@ -535,7 +485,6 @@ const struct topic_setting topic_settings[] = {
      .max = TOPIC_CONFIG_VALUE_MAX,
      .scope = SCOPE_TOPIC_ONLY,
      .group = SETTINGS_VALIDATOR,
-     .needs = &validators,
      .skips_default = true,
      .help = "Text with the rules for this topic, which its validator defines. Only for a single "
              "topic."},

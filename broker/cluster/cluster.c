@@ -64,12 +64,10 @@ int broker_cluster_bind(struct broker *broker, struct sti_err *err)
 
 int broker_cluster_start(struct broker *broker, struct sti_err *err)
 {
-    int rc = broker->clustered ? broker_peer_service_start(broker, err) : STI_OK;
+    int rc = broker->clustered ? broker_peer_service_start(broker, err)
+                               : broker_level_start_standalone(broker, err);
     if (rc == STI_OK) {
         broker_cluster_stats_start(broker);
-    }
-    if (!broker->clustered) {
-        broker_finalize_new_standalone(broker);
     }
 
     if (broker->clustered && rc == STI_OK) {

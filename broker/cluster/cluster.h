@@ -2,7 +2,7 @@
  *
  * A clustered node registers (membership.c), responds to pings (peer_service.c), and monitors
  * the other nodes while it leads the metadata (controller.c). A standalone node uses only
- * producer_ids.c, describe.c, and the finalizing of feature levels in maintenance.c.
+ * producer_ids.c, describe.c, levels.c, and the finalizing of feature levels in maintenance.c.
  */
 #ifndef STREAMIT_BROKER_CLUSTER_CLUSTER_H
 #define STREAMIT_BROKER_CLUSTER_CLUSTER_H
@@ -321,17 +321,29 @@ struct broker_surroundings {
 };
 struct broker_surroundings broker_surroundings_get(struct broker *broker, uint64_t now);
 
+/* ---- levels.c ------------------------------------------------------------------------------- */
+
+/* Encode the command that finalizes a level, with a random key for producer IDs. Returns bytes that
+ * the caller frees, or NULL if out of memory. */
+uint8_t *broker_level_command(struct broker *broker, uint32_t level, size_t *len);
+/* The level that a cluster must have finalized before this node joins it. */
+uint32_t broker_level_due(const struct catalog_image *image, const struct sti_node *self);
+/* Returns a node that is not fenced and lacks `level`, or NULL. It is borrowed from `image`. */
+const struct catalog_node *broker_level_awaited(const struct catalog_image *image, uint32_t level);
+/* Like broker_level_command, but first raise the level of each fenced node, one in each command.
+ * Call it only while no node is awaited. */
+uint8_t *broker_level_step(struct broker *broker, const struct catalog_image *image, uint32_t level,
+                           size_t *len);
+/* Finalize the level that a standalone node needs, and wait for that.
+ * @return STI_OK; STI_E_IO: the node must not start */
+int broker_level_start_standalone(struct broker *broker, struct sti_err *err);
+
 /* ---- membership.c --------------------------------------------------------------------------- */
 
 /* The lifecycle of struct broker_membership. */
 void broker_membership_init(struct broker *broker);
 void broker_membership_fini(struct broker *broker);
 void broker_membership_start(struct broker *broker);
-/* Encode the command that finalizes a level, with a random key for producer IDs. Returns bytes that
- * the caller frees, or NULL if out of memory. */
-uint8_t *broker_level_command(struct broker *broker, uint32_t level, size_t *len);
-/* Finalize this version's feature level if the data folder is new, and wait for that. */
-void broker_finalize_new_standalone(struct broker *broker);
 /* Take the addresses of the present transports. If a reload has changed them, wait up to two
  * seconds for their registration.
  * @thread main */

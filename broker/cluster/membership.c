@@ -12,9 +12,7 @@
  * unless that process is fenced. A controller does not detect its own restart. So after
  * repeated refusals, the node proposes to fence its previous process.
  *
- * A new cluster has no older version to go back to. When all nodes of node.cluster have registered,
- * it finalizes the highest feature level that they all support. The last node joins after that. A
- * new standalone node finalizes its level at its first start.
+ * Between its registration and its join, the node proposes the commands that levels.c asks for.
  *
  * To stop cleanly, the node proposes to be fenced, so that other nodes lead its partitions. It then
  * resigns as metadata leader, if it is one. The transports serve until then.
@@ -43,7 +41,6 @@ enum {
     RETRY_US = 250000,
     PUBLISH_US = 2000000, /* how long a reload waits for the registration of its listeners */
     RESIGN_US = 500000,   /* the time allowed for one attempt to resign as metadata leader */
-    FINALIZE_MS = 10000,  /* how long the first start of a standalone node waits for its level */
     OUTDATED_MAX = 2,     /* one outdated registration is normal while the metadata catches up */
     KNOWN_MAX = 1000,     /* the most incarnations in the note */
     EMPTY_MAX = 50000     /* the most topic IDs in a registration; they must fit into a command */
@@ -369,53 +366,23 @@ void broker_listeners_publish(struct broker *broker)
     }
 }
 
-/* ---- the feature level of a new cluster ------------------------------------------------------ */
+/* ---- the feature level ---------------------------------------------------------------------- */
 
-/* True if all configured nodes have registered, and no node has ever lacked a higher level. */
-static bool should_finalize(const struct catalog_image *image, const struct sti_node *self)
+/* Every node proposes these commands. If that of another one came first, the next image decides. */
+static void level_done(struct broker_proposal *proposal, int status, const struct sti_err *err)
 {
-    return !catalog_level_finalized(image, image->lowest_level) &&
-           image->nodes->count >= self->cluster_count;
+    command_done(proposal, status == STI_E_PRECONDITION ? STI_E_STALE_EPOCH : status, err);
 }
 
-uint8_t *broker_level_command(struct broker *broker, uint32_t level, size_t *len)
+/* Propose the next step towards `level`. m->proposal must be reserved. */
+static void propose_level(struct broker *broker, const struct catalog_image *image, uint32_t level)
 {
-    uint64_t key[2];
-    broker->host->random(broker->host->ctx, key, sizeof key);
-    return catalog_encode_level_and_key(level, key, len);
-}
-
-static void propose_level(struct broker *broker, uint32_t level)
-{
+    struct broker_membership *m = &broker->cluster->membership;
     size_t len = 0;
-    uint8_t *command = broker_level_command(broker, level, &len);
-    broker_propose(broker, &broker->cluster->membership.proposal, STI_PROPOSAL_FREES_SPACE, command,
-                   len);
-}
 
-static void standalone_level_done(struct broker_proposal *proposal, int status,
-                                  const struct sti_err *err)
-{
-    struct broker *broker = proposal->broker;
-    if (status != STI_OK) { /* the node works at the first level too */
-        sti_log(broker->host, STI_LOG_WARN, "level_not_finalized", err->msg,
-                STI_F_STR("code", sti_status_name(status)));
-    }
-    sti_work_end(broker->pending);
-}
-
-void broker_finalize_new_standalone(struct broker *broker)
-{
-    const struct catalog_image *image = catalog_get(broker->catalog);
-    bool is_new = image->index == 0 && broker->host->node->last_end == STI_END_UNCLEAN;
-
-    catalog_unref(image);
-    if (is_new) {
-        broker->cluster->membership.proposal.done = standalone_level_done;
-        sti_work_begin(broker->pending);
-        propose_level(broker, catalog_level());
-        (void)sti_work_wait(broker->pending, FINALIZE_MS, NULL);
-    }
+    m->proposal.done = level_done;
+    uint8_t *command = broker_level_step(broker, image, level, &len);
+    broker_propose(broker, &m->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
 }
 
 /* ---- leaving -------------------------------------------------------------------------------- */
@@ -554,8 +521,9 @@ void broker_cluster_hand_over(void *self, uint32_t deadline_ms)
     }
 }
 
-/* Log changes of the contact with the controller, and report the membership to /ready. */
-static void contact_check(struct broker *broker, bool registered)
+/* Log changes of the contact with the controller, and report the membership to /ready.
+ * @param old_node  the node whose feature level keeps this one from joining, or -1 */
+static void contact_check(struct broker *broker, bool registered, int32_t old_node)
 {
     const struct sti_host *host = broker->host;
     struct broker_membership *m = &broker->cluster->membership;
@@ -567,6 +535,11 @@ static void contact_check(struct broker *broker, bool registered)
     if (leader < 0) {
         snprintf(detail, sizeof detail,
                  "no contact to a majority of the nodes that keep the metadata");
+    } else if (old_node >= 0) {
+        snprintf(detail, sizeof detail,
+                 "node %d is too old for a rolling upgrade to this version: stop it and upgrade it "
+                 "too, or first upgrade all nodes to 0.6.0",
+                 old_node);
     } else if (!registered) {
         pthread_mutex_lock(&m->mu);
         snprintf(detail, sizeof detail, "%s%s%s",
@@ -694,7 +667,10 @@ static uint64_t membership_run(void *ctx)
                    node->refuses == (broker_check_auth_plugin(broker, NULL) != STI_OK) &&
                    node->syncs == syncs_by_default(broker);
     bool leaving = atomic_load(&m->leaving);
-    bool finalize = should_finalize(image, host->node);
+    uint32_t level = broker_level_due(image, host->node);
+    bool finalize = !catalog_level_finalized(image, level);
+    const struct catalog_node *awaited = finalize ? broker_level_awaited(image, level) : NULL;
+    int32_t old_node = registered && awaited != NULL ? awaited->id : -1;
 
     /* A process that has joined and then lost its registration was removed, and stays out. */
     bool must_register = registered ? !current : !m->joined;
@@ -705,9 +681,8 @@ static uint64_t membership_run(void *ctx)
         }
     } else if (must_register) {
         node_register(broker, image, now);
-    } else if (current && finalize && command_begin(m, now)) {
-        m->proposal.done = command_done;
-        propose_level(broker, image->lowest_level);
+    } else if (current && finalize && old_node < 0 && command_begin(m, now)) {
+        propose_level(broker, image, level);
     }
 
     if (current) {
@@ -716,9 +691,9 @@ static uint64_t membership_run(void *ctx)
 
     catalog_unref(image);
 
-    /* A node of a new cluster joins only after the feature level is finalized. */
+    /* A node joins only after the level that is due is finalized. */
     registered = registered && (m->joined || !finalize);
-    contact_check(broker, registered);
+    contact_check(broker, registered, old_node);
 
     if (registered && !m->joined && !atomic_load(&m->leaving)) {
         join(broker);

@@ -310,8 +310,8 @@ static void on_claimed(struct broker_proposal *proposal, int status, const struc
 }
 
 /* The command that claims a topic for the client, or NULL if none is needed. */
-static uint8_t *claim_command(const struct ensure *ensure, const struct catalog_image *image,
-                              const struct catalog_topic *topic, size_t *len)
+static uint8_t *claim_command(const struct ensure *ensure, const struct catalog_topic *topic,
+                              size_t *len)
 {
     const struct sti_gateway_client *client = ensure->client;
     if (client->scope == NULL || (client->scope->rights & STI_RIGHT_CREATE) == 0) {
@@ -320,7 +320,7 @@ static uint8_t *claim_command(const struct ensure *ensure, const struct catalog_
 
     const struct broker_claim claim =
         claim_of(&ensure->topic, client->principal + strlen(PRINCIPAL_PLUGIN));
-    return broker_claim_command(client->broker, image, topic, &claim, len);
+    return broker_claim_command(client->broker, topic, &claim, len);
 }
 
 /* Compare the topic, or begin to create or claim it. An error is in ensure->cause.
@@ -347,7 +347,7 @@ static int attempt(struct ensure *ensure)
                 : gateway_scope_check(client, STI_OP_CREATE, ensure->topic.name, err);
 
     size_t len = 0;
-    uint8_t *claim = exists && rc == STI_OK ? claim_command(ensure, image, topic, &len) : NULL;
+    uint8_t *claim = exists && rc == STI_OK ? claim_command(ensure, topic, &len) : NULL;
     catalog_unref(image);
 
     if (claim != NULL) {

@@ -12,9 +12,6 @@
  *      1  enum forward_operation            12  diverging offset and epoch
  *     12  offset, last epoch                 4  number of aborted transactions
  *     ..  the batch                         ..  24 bytes for each; then the batches
- *
- * Before CATALOG_LEVEL_GATEWAY there is only the old format, as the method "dead_letters". Its
- * batch follows the principal, and its response is only the status of the call.
  */
 #include "broker/gateway/forward.h"
 
@@ -326,7 +323,6 @@ static int response_decode(struct forward *forward, struct cursor in, struct sti
 static void on_response(struct sti_peer_call *call, int status, const struct sti_err *err)
 {
     struct forward *forward = call->user;
-    bool is_old_format = forward->remote.is_old_format;
     struct sti_err own = {0};
 
     if (is_append(forward)) {
@@ -335,12 +331,11 @@ static void on_response(struct sti_peer_call *call, int status, const struct sti
 
     if (status != STI_OK) {
         /* A refused or closed connection says nothing about the client or its request. */
-        bool is_kept =
-            is_old_format || status == STI_E_MESSAGE_TOO_LARGE || forward_may_retry(status);
+        bool is_kept = status == STI_E_MESSAGE_TOO_LARGE || forward_may_retry(status);
         status = sti_err_set(
             &own, is_kept ? status : STI_E_CONNECTION_LOST, "node %d: %.200s", forward->leader,
             err == NULL || err->msg[0] == '\0' ? sti_status_text(status) : err->msg);
-    } else if (!is_old_format) {
+    } else {
         status =
             response_decode(forward, cursor_of_slices(call->response, call->response_count), &own);
     }
@@ -353,10 +348,6 @@ static void request_encode(const struct forward *forward, struct buffer *out)
     buffer_put(out, forward->topic_id, sizeof forward->topic_id);
     buffer_put32(out, (uint32_t)forward->partition);
     put_text(out, forward->request.principal);
-    if (forward->remote.is_old_format) {
-        return;
-    }
-
     put_text(out, forward->request.client_id);
     put_text(out, forward->request.peer);
     put_text(out, forward->request.listener);
@@ -364,22 +355,6 @@ static void request_encode(const struct forward *forward, struct buffer *out)
     buffer_put8(out, (uint8_t)forward->operation);
     buffer_put64(out, (uint64_t)forward->offset);
     buffer_put32(out, (uint32_t)forward->last_epoch);
-}
-
-static int format_choose(struct forward *forward, struct sti_err *err)
-{
-    const struct catalog_image *image = catalog_get(forward->broker->catalog);
-
-    /* A new cluster has no older node, so it need not wait until all have joined. */
-    int rc = STI_OK;
-    if (!catalog_level_is_pending(image, CATALOG_LEVEL_GATEWAY)) {
-        rc = catalog_level_require(image, CATALOG_LEVEL_GATEWAY, "partitions that other nodes lead",
-                                   err);
-    }
-    catalog_unref(image);
-
-    forward->remote.is_old_format = rc != STI_OK;
-    return forward->operation == FORWARD_DEAD_LETTERS ? STI_OK : rc;
 }
 
 static int run_there(struct forward *forward, struct sti_err *err)
@@ -393,14 +368,13 @@ static int run_there(struct forward *forward, struct sti_err *err)
                            forward->partition);
     }
 
-    int rc = format_choose(forward, err);
-    if (rc == STI_OK && is_append(forward)) {
-        rc = broker_budget_enter(&broker->limits->produce_budget, &forward->request,
-                                 forward->batch.len + CALL_COST_BYTES, &forward->remote.reservation,
-                                 err);
-    }
-    if (rc != STI_OK) {
-        return rc;
+    if (is_append(forward)) {
+        int rc = broker_budget_enter(&broker->limits->produce_budget, &forward->request,
+                                     forward->batch.len + CALL_COST_BYTES,
+                                     &forward->remote.reservation, err);
+        if (rc != STI_OK) {
+            return rc;
+        }
     }
 
     request_encode(forward, &head);
@@ -409,13 +383,13 @@ static int run_there(struct forward *forward, struct sti_err *err)
         (struct sti_peer_call){.struct_size = sizeof *call,
                                .timeout_ms = operations[forward->operation].timeout_ms + NETWORK_MS,
                                .service = BROKER_CLUSTER_SERVICE,
-                               .method = forward->remote.is_old_format ? "dead_letters" : "gateway",
+                               .method = "gateway",
                                .request = slices,
                                .request_count = is_append(forward) ? 2 : 1,
                                .done = on_response,
                                .user = forward};
     enum broker_lane lane = operations[forward->operation].lane;
-    rc = head.failed ? STI_E_NO_MEMORY : broker_lane_call(broker, forward->leader, lane, call);
+    int rc = head.failed ? STI_E_NO_MEMORY : broker_lane_call(broker, forward->leader, lane, call);
     free(head.data);
 
     /* From the reservation on, every result goes through on_response. */
@@ -445,7 +419,6 @@ struct served {
     struct forward forward;
     struct sti_task task;
     struct sti_peer_incoming *incoming;
-    bool is_old_format;
     uint8_t *batch;
     char principal[FORWARD_TEXT_SIZE], client_id[FORWARD_TEXT_SIZE];
     char address[FORWARD_TEXT_SIZE], listener[FORWARD_TEXT_SIZE];
@@ -484,9 +457,7 @@ static void served_respond(struct forward *forward)
     struct buffer head = {0};
 
     response_encode(forward, &head);
-    if (served->is_old_format) {
-        peer->respond(served->incoming, forward->result.status, &forward->result.err, NULL, 0);
-    } else if (head.failed) {
+    if (head.failed) {
         peer->respond(served->incoming, STI_E_INTERNAL, NULL, NULL, 0); /* it may have had effect */
     } else {
         struct sti_slice slices[1 + STI_FETCH_SLICES_MAX] = {sti_slice_borrow(head.data, head.len)};
@@ -501,11 +472,12 @@ static void served_respond(struct forward *forward)
     sti_work_end(broker->gateway->pending);
 }
 
-/* Read the fields that the old format lacks. */
+/* Read who asks for which operation. */
 static void operation_decode(struct served *served, struct cursor *in)
 {
     struct forward *forward = &served->forward;
 
+    text_decode(in, served->principal, sizeof served->principal);
     text_decode(in, served->client_id, sizeof served->client_id);
     text_decode(in, served->address, sizeof served->address);
     text_decode(in, served->listener, sizeof served->listener);
@@ -530,12 +502,7 @@ static int request_decode(struct served *served, struct sti_err *err)
 
     (void)cursor_copy(&in, forward->topic_id, sizeof forward->topic_id);
     forward->partition = (int32_t)cursor_get32(&in);
-    text_decode(&in, served->principal, sizeof served->principal);
-    if (served->is_old_format) {
-        forward_init_dead_letters(forward, forward->broker, served->principal);
-    } else {
-        operation_decode(served, &in);
-    }
+    operation_decode(served, &in);
 
     if (in.failed || forward->operation >= FORWARD_OPERATIONS) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a forwarded request is malformed");
@@ -573,8 +540,7 @@ void forward_serve(struct broker *broker, struct sti_peer_incoming *incoming)
                                           .leader = broker->host->node->node_id,
                                           .done = served_respond},
                               .task.run = served_run,
-                              .incoming = incoming,
-                              .is_old_format = strcmp(incoming->method, "dead_letters") == 0};
+                              .incoming = incoming};
     sti_work_begin(broker->gateway->pending);
     broker->host->post(broker->host->ctx, &served->task);
 }

@@ -67,7 +67,6 @@ struct forward {
         struct {
             struct sti_peer_call call;
             struct broker_reservation reservation;
-            bool is_old_format;
         } remote;
     };
 };
@@ -88,7 +87,7 @@ void forward_release(struct forward *forward);
 /* True if the same operation may succeed later, perhaps on another leader. */
 bool forward_may_retry(int status);
 
-/* Respond to the peer calls "gateway" and "dead_letters". @thread the peer plugin's */
+/* Respond to the peer call "gateway". @thread the peer plugin's */
 void forward_serve(struct broker *broker, struct sti_peer_incoming *incoming);
 
 #endif /* STREAMIT_BROKER_GATEWAY_FORWARD_H */

@@ -423,18 +423,7 @@ static int join_validate(struct broker *broker, struct sti_group_classic *call, 
                            STI_CLASSIC_PROTOCOLS_MAX, GROUP_NAME_MAX);
     }
 
-    const struct catalog_image *image = catalog_get(broker->catalog);
-    int rc = catalog_level_require(image, CATALOG_LEVEL_CLASSIC_GROUPS, "classic groups", err);
-    catalog_unref(image);
-
-    if (rc == STI_E_UNSUPPORTED) { /* the client sees only an error code */
-        sti_log(broker->host, STI_LOG_WARN, "group_needs_upgrade",
-                "a Kafka consumer cannot join its group at this feature level: run `streamit "
-                "cluster finalize-upgrade`",
-                STI_F_STR("group", call->group));
-    }
-
-    return rc;
+    return STI_OK;
 }
 
 static int validate(struct broker *broker, struct sti_group_classic *call, struct sti_err *err)

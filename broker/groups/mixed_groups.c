@@ -55,21 +55,17 @@ int group_check_mixable(struct group_shard *shard, struct consumer_group *group,
                         const struct sti_request *request, const char *instance_id,
                         struct sti_err *err)
 {
-    const struct catalog_image *image = catalog_get(shard->broker->catalog);
-    bool has_level = catalog_level_finalized(image, CATALOG_LEVEL_MIXED_GROUPS);
-    catalog_unref(image);
-
     /* During a rebalance of a classic group, only the members know who reads what. */
     const struct group_classic *classic = group->classic;
     bool is_settled = classic == NULL || (classic->phase == GROUP_STABLE && !group->stale &&
                                           group->epoch == group->stored_epoch);
-    if (has_level && is_settled) {
+    if (is_settled) {
         return STI_OK;
     }
 
     /* A static member must not wait for the session of its own predecessor to expire. */
     struct group_member *former = group_find_instance(group, instance_id);
-    bool awaits_members = !has_level || classic->phase != GROUP_STABLE;
+    bool awaits_members = classic->phase != GROUP_STABLE;
     if (awaits_members && former != NULL && (former->classic != NULL || former->paused)) {
         group_set_cause(group, request);
         group_evict(shard, group, former, NULL);
@@ -79,17 +75,8 @@ int group_check_mixable(struct group_shard *shard, struct consumer_group *group,
     if (group->member_count == 0) {
         return STI_OK;
     }
-    if (has_level) {
-        return sti_err_set(err, STI_E_UNAVAILABLE, "group %.80s is rebalancing; try again",
-                           group->name);
-    }
-
-    sti_err_set(err, STI_E_UNAVAILABLE,
-                "consumers with different values of group.protocol cannot share a group at this "
-                "feature level: run `streamit cluster finalize-upgrade`");
-    sti_log(shard->broker->host, STI_LOG_WARN, "group_needs_upgrade", err->msg,
-            STI_F_STR("group", group->name));
-    return STI_E_UNAVAILABLE;
+    return sti_err_set(err, STI_E_UNAVAILABLE, "group %.80s is rebalancing; try again",
+                       group->name);
 }
 
 /* Give a member of a classic group its subscription, unless memory has run out. */

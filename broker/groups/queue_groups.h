@@ -39,7 +39,7 @@ uint64_t group_rejoin_left_us(struct group_shard *shard, const struct consumer_g
 /* Apply the rules of STI_GROUP_OF_QUEUE to any call. A queue group can be changed only without
  * workers.
  * @return STI_OK, STI_E_NOT_FOUND, STI_E_PRECONDITION, STI_E_UNAVAILABLE (it may have workers),
- * STI_E_UNSUPPORTED (the feature level), STI_E_INVALID_ARGUMENT (a transaction) */
+ * STI_E_INVALID_ARGUMENT (a transaction) */
 int group_queue_check_call(struct group_shard *shard, const struct sti_group_call *call,
                            struct sti_err *err);
 /* Run STI_GROUP_DELETE_OFFSETS with STI_GROUP_OF_QUEUE. After STI_OK the call completes by itself.

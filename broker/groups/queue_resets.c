@@ -112,13 +112,8 @@ int group_queue_check_call(struct group_shard *shard, const struct sti_group_cal
         return sets || deletes ? check_no_workers(shard, group, err) : STI_OK;
     }
 
-    /* There is no such queue group yet. Setting offsets creates it, so all nodes must support queue
-     * groups. */
-    if (of_queue && sets) {
-        const struct catalog_image *image = catalog_get(shard->broker->catalog);
-        rc = catalog_level_require(image, CATALOG_LEVEL_QUEUES, "queue groups", err);
-        catalog_unref(image);
-    } else if (of_queue && operation != STI_GROUP_OFFSETS) {
+    /* There is no such queue group yet. Setting offsets creates it. */
+    if (of_queue && !sets && operation != STI_GROUP_OFFSETS) {
         rc = sti_err_set(err, STI_E_NOT_FOUND, "there is no group %.80s", call->group);
     }
 

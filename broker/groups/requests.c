@@ -226,12 +226,7 @@ static int heartbeat_check(struct broker *broker, const struct sti_group_poll *c
                            call->member_epoch);
     }
 
-    const struct catalog_image *image = catalog_get(broker->catalog);
-    int rc = of_queue ? catalog_level_require(image, CATALOG_LEVEL_QUEUES, "queue groups", err)
-                      : catalog_level_require(image, CATALOG_LEVEL_SPLIT_GROUPS,
-                                              "groups with the protocol \"consumer\"", err);
-    catalog_unref(image);
-
+    int rc = STI_OK;
     for (uint32_t i = 0; rc == STI_OK && i < call->topic_count; i++) {
         rc =
             broker_authorize_action(broker, call->request, of_queue ? STI_OP_READ : STI_OP_DESCRIBE,
@@ -886,22 +881,8 @@ static void call_run(struct sti_task *task)
     }
 }
 
-/* False if older nodes would take the record of this offset for corrupt, and drop it. */
-static bool is_storable(struct broker *broker, const struct sti_group_row *entry)
-{
-    if (entry->metadata == NULL || memchr(entry->metadata, 0, entry->metadata_len) == NULL) {
-        return true;
-    }
-
-    const struct catalog_image *image = catalog_get(broker->catalog);
-    bool storable = catalog_level_finalized(image, CATALOG_LEVEL_SPLIT_GROUPS);
-    catalog_unref(image);
-    return storable;
-}
-
 /* Check the offset and the metadata of an entry of a commit. */
-static void value_check(struct broker *broker, const struct sti_group_call *call,
-                        struct sti_group_row *entry)
+static void value_check(const struct sti_group_call *call, struct sti_group_row *entry)
 {
     if (group_is_of_queue(call) && (entry->offset < 0 || group_metadata_len(entry) > 0)) {
         group_offset_fail(entry, STI_E_INVALID_ARGUMENT,
@@ -916,9 +897,6 @@ static void value_check(struct broker *broker, const struct sti_group_call *call
                !broker_is_text(entry->metadata, GROUP_METADATA_MAX)) {
         group_offset_fail(entry, STI_E_INVALID_ARGUMENT,
                           "metadata can have at most 4096 bytes and no control characters");
-    } else if (!is_storable(broker, entry)) {
-        group_offset_fail(entry, STI_E_UNSUPPORTED,
-                          "metadata with a zero byte needs feature level 3");
     }
 }
 
@@ -1014,7 +992,7 @@ static int call_check(struct broker *broker, struct sti_group_call *call, struct
         } else if (entry->status == STI_E_PERMISSION_DENIED) {
             entry->message = "no permission for the topic";
         } else if (entry->status == STI_OK && call->operation == STI_GROUP_COMMIT) {
-            value_check(broker, call, entry);
+            value_check(call, entry);
         }
     }
 

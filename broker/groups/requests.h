@@ -24,7 +24,7 @@ void group_classic_advance(struct group_shard *shard, struct consumer_group *gro
 /* Check that a Kafka consumer can now join a group with members of Kafka's other protocol. This may
  * remove the static member that the consumer succeeds.
  * @param instance_id  of the consumer, or ""
- * @return STI_OK; STI_E_UNAVAILABLE: the group is rebalancing, or the feature level is too low */
+ * @return STI_OK; STI_E_UNAVAILABLE: the group is rebalancing */
 int group_check_mixable(struct group_shard *shard, struct consumer_group *group,
                         const struct sti_request *request, const char *instance_id,
                         struct sti_err *err);

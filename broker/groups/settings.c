@@ -126,11 +126,10 @@ static const char *principal_of(const struct sti_request *request)
 }
 
 /* Name the client that would write the dead letters. Rules for a host need its address too. */
-static void writer_of(const struct broker *broker, const struct catalog_image *image,
-                      const struct sti_request *request, char writer[GROUP_WRITER_SIZE])
+static void writer_of(const struct broker *broker, const struct sti_request *request,
+                      char writer[GROUP_WRITER_SIZE])
 {
-    bool has_address = request != NULL && broker_managed_auth(broker) != NULL &&
-                       catalog_level_finalized(image, CATALOG_LEVEL_SITE_RULES);
+    bool has_address = request != NULL && broker_managed_auth(broker) != NULL;
 
     (void)snprintf(writer, GROUP_WRITER_SIZE, "%s%s%s", principal_of(request),
                    has_address ? "\t" : "", has_address ? request->peer : "");
@@ -222,8 +221,7 @@ static int settings_list(struct broker *broker, const struct catalog_image *imag
 }
 
 /* Add the entries of a call to `change` in their stored form, for which it borrows `numbers`. */
-static int entries_read(const struct catalog_image *image, struct sti_group_settings *call,
-                        struct catalog_group_change *change,
+static int entries_read(struct sti_group_settings *call, struct catalog_group_change *change,
                         char numbers[GROUP_SETTING_COUNT][UNITS_TEXT_MAX])
 {
     bool given[GROUP_SETTING_COUNT] = {false};
@@ -243,16 +241,6 @@ static int entries_read(const struct catalog_image *image, struct sti_group_sett
         if (index == GROUP_DEAD_LETTER_TOPIC && value != NULL && value[0] != '\0' &&
             broker_topic_name_check(value, &cause) != STI_OK) {
             return sti_err_set(&call->err, STI_E_CONFIG, "%s: %.200s", key, cause.msg);
-        }
-
-        /* An older node would refuse the whole command for this key, even in a reset. */
-        if (group_setting_is_for_consumers(index) &&
-            !catalog_level_finalized(image, CATALOG_LEVEL_GROUP_SESSIONS)) {
-            if (value == NULL) {
-                continue;
-            }
-            return catalog_level_require(image, CATALOG_LEVEL_GROUP_SESSIONS,
-                                         "settings of consumer groups", &call->err);
         }
 
         change->settings[change->setting_count++] = (struct catalog_setting){
@@ -351,16 +339,13 @@ static int settings_alter(struct broker *broker, const struct catalog_image *ima
 
     int rc = group_authorize(broker, call, STI_OP_ALTER_CONFIGS);
     if (rc == STI_OK) {
-        rc = catalog_level_require(image, CATALOG_LEVEL_QUEUES, "settings of groups", &call->err);
-    }
-    if (rc == STI_OK) {
-        rc = entries_read(image, call, &change, numbers);
+        rc = entries_read(call, &change, numbers);
     }
     call->retry_after_ms = rc == STI_E_UNAVAILABLE ? BROKER_RETRY_AFTER_MS : 0;
 
     if (rc == STI_OK) {
         broker_owner_of(broker, call->request, owner);
-        writer_of(broker, image, call->request, writer);
+        writer_of(broker, call->request, writer);
         rc = catalog_check_group(image, &change, &call->err);
     }
     if (rc == STI_OK) {

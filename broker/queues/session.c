@@ -392,24 +392,13 @@ void broker_queue_close(void *self, struct sti_queue_session *session)
 static int open_check(struct broker *broker, const struct sti_request *request, const char *name,
                       struct sti_err *err)
 {
-    /* This comes first, because a node that is starting may not know the feature level yet. */
     int rc = broker_node_check_serving(broker, err);
-
-    const struct catalog_image *image = catalog_get(broker->catalog);
-    bool supported = catalog_level_finalized(image, CATALOG_LEVEL_QUEUES);
-    catalog_unref(image);
-
     if (rc == STI_OK) {
         rc = broker_group_name_check(name, err);
     }
     if (rc == STI_OK) {
         rc = broker_authorize_action(broker, request, STI_OP_READ, STI_RESOURCE_GROUP, name, NULL,
                                      err);
-    }
-    if (rc == STI_OK && !supported) {
-        rc = sti_err_set(err, STI_E_UNSUPPORTED,
-                         "queue groups need feature level %d: finalize the upgrade",
-                         CATALOG_LEVEL_QUEUES);
     }
 
     return rc;

@@ -1,7 +1,7 @@
 /* fetch_racks.c -- sends a consumer to a follower in its rack, and back to the leader (KIP-392).
  *
- * partition/readers.c decides which followers can serve. Only leaders look at the option and at the
- * feature level, so two nodes that disagree on them do not send a consumer back and forth.
+ * partition/readers.c decides which followers can serve. Only leaders look at the option, so two
+ * nodes that disagree on it do not send a consumer back and forth.
  */
 #include <string.h>
 
@@ -39,11 +39,6 @@ void broker_fetch_set_rack(struct broker_fetch *f)
 static uint32_t keep_near(const struct broker_fetch *f, int32_t *nodes, uint32_t count)
 {
     const struct catalog_image *image = catalog_get(f->broker->catalog);
-    if (!catalog_level_finalized(image, CATALOG_LEVEL_FOLLOWER_READS)) {
-        /* A follower may still run a version that serves no consumers. */
-        catalog_unref(image);
-        return 0;
-    }
 
     uint32_t kept = 0;
     for (uint32_t i = 0; i < count; i++) {

@@ -41,12 +41,8 @@ static int condition_check(struct broker_batch *batch, struct sti_err *err)
     }
     batch->expected_offset = data->expected_offset;
 
-    /* An older leader would ignore the condition. */
-    const struct catalog_image *image = catalog_get(part->broker->catalog);
-    int rc = catalog_level_require(image, CATALOG_LEVEL_CONDITIONS, "conditional appends", err);
-    catalog_unref(image);
-    if (rc != STI_OK || !batch->mirrored) {
-        return rc;
+    if (!batch->mirrored) {
+        return STI_OK;
     }
 
     /* A copy is exempt from the rules of its topic, so it needs the right that sets that mode. */

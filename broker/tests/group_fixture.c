@@ -51,7 +51,7 @@ int setup(void **state)
     return setup_after(state, STI_END_UNCLEAN);
 }
 
-int setup_first_level(void **state)
+int setup_old_level(void **state)
 {
     return setup_after(state, STI_END_ORDERLY);
 }

@@ -48,7 +48,7 @@ extern struct virtual_node *vnode;
 extern unsigned expired_groups;
 
 int setup(void **state);
-int setup_first_level(void **state);
+int setup_old_level(void **state);
 int teardown(void **state);
 void reader_init(struct reader *r, const char *group, const char *topic);
 void reader_send(struct fixture *fix, struct reader *r);
@@ -64,8 +64,8 @@ int64_t committed(struct fixture *fix, int32_t partition);
 int operate(struct fixture *fix, struct offsets *o, int operation);
 void leave(struct fixture *fix, const struct reader *r);
 
-#define TEST(name)             cmocka_unit_test_setup_teardown(name, setup, teardown)
-#define TEST_FIRST_LEVEL(name) cmocka_unit_test_setup_teardown(name, setup_first_level, teardown)
+#define TEST(name)           cmocka_unit_test_setup_teardown(name, setup, teardown)
+#define TEST_OLD_LEVEL(name) cmocka_unit_test_setup_teardown(name, setup_old_level, teardown)
 
 /* From now on, a coordinator blocks for 100 ms after each round of its waiting calls. */
 void slow_down(struct state_topic_queue *queue);

@@ -203,7 +203,7 @@ static void test_validate_only(void **state)
     topic_call_init(&t, "t", 2);
     t.call.flags = STI_TOPIC_VALIDATE_ONLY;
     assert_int_equal(topic_call_run(fix, fix->vt->create_topic, &t), STI_OK);
-    assert_int_equal(fix->fm->proposals, 0);
+    assert_int_equal(fix->fm->proposals, 1); /* the feature level */
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
 
     topic_call_init(&t, "t", 3);

@@ -344,7 +344,7 @@ int main(void)
         TEST(late_records_stay_for_one_period),
         TEST(a_shorter_retention_deletes_at_once),
         TEST(the_basis_timestamp_is_the_rule_of_kafka),
-        TEST_FIRST_LEVEL(the_basis_needs_its_feature_level),
+        TEST_OLD_LEVEL(the_basis_needs_its_feature_level),
         TEST(records_from_before_the_upgrade_count_by_timestamps),
         TEST(a_lost_mark_does_not_look_like_an_upgrade),
         TEST(a_corrupted_note_keeps_records),

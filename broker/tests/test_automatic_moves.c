@@ -68,12 +68,6 @@ static void set_reports(struct fixture *fix, int32_t partitions)
     }
 }
 
-static void finalize(struct fixture *fix, uint32_t level)
-{
-    size_t len;
-    commit(fix, catalog_encode_level(level, &len), &len);
-}
-
 static void create_topic(struct fixture *fix, int32_t partitions)
 {
     int32_t replicas[3 * PARTITIONS_MAX];
@@ -90,36 +84,17 @@ static void create_topic(struct fixture *fix, int32_t partitions)
     commit(fix, catalog_encode_create(&topic, &len), &len);
 }
 
-/* Register a node before the start, so that the new cluster cannot finalize a higher level. */
-static void append_last_node(struct fixture *fix, uint32_t level)
-{
-    const struct catalog_node node = {.id = LAST_NODE,
-                                      .disk_id = {LAST_NODE},
-                                      .incarnation = 100 + LAST_NODE,
-                                      .level = level,
-                                      .address = "",
-                                      .rack = "",
-                                      .version = ""};
-    size_t len;
-
-    uint8_t *command = catalog_encode_register(&(struct catalog_register){.node = &node}, &len);
-    fake_metadata_append(fix->fm, command, len);
-    free(command);
-}
-
-static int setup_with(void **state, int32_t partitions, uint32_t level)
+static int setup_with(void **state, int32_t partitions)
 {
     struct fixture *fix = *state = virtual_cluster_new();
 
     fix->conf.cluster.repair_after_ms = AFTER_S * 1000;
     set_reports(fix, partitions);
-    append_last_node(fix, level);
     cl_start(fix);
-    for (int32_t node = SECOND; node < LAST_NODE; node++) {
+    for (int32_t node = SECOND; node <= LAST_NODE; node++) {
         cl_join(fix, node);
     }
 
-    finalize(fix, level);
     create_topic(fix, partitions);
     lead(fix, 1);
     return 0;
@@ -127,17 +102,12 @@ static int setup_with(void **state, int32_t partitions, uint32_t level)
 
 static int setup(void **state)
 {
-    return setup_with(state, 1, CATALOG_LEVEL);
-}
-
-static int setup_upgrade(void **state)
-{
-    return setup_with(state, 1, CATALOG_LEVEL_REPAIR - 1);
+    return setup_with(state, 1);
 }
 
 static int setup_many(void **state)
 {
-    return setup_with(state, PARTITIONS_MAX, CATALOG_LEVEL);
+    return setup_with(state, PARTITIONS_MAX);
 }
 
 /* Let time pass. @return true if t-0 is being repaired then */
@@ -209,16 +179,6 @@ static void test_no_repair_starts_while_the_option_is_0(void **state)
     assert_true(is_repaired_after(fix, MARGIN_S));
 }
 
-static void test_no_repair_starts_before_its_feature_level(void **state)
-{
-    cl_fence(*state, THIRD);
-    assert_false(is_repaired_after(*state, 2 * AFTER_S));
-
-    cl_join(*state, LAST_NODE); /* with the newest level */
-    finalize(*state, CATALOG_LEVEL_REPAIR);
-    assert_true(is_repaired_after(*state, MARGIN_S));
-}
-
 static void test_two_partitions_for_each_node_are_copied_at_once(void **state)
 {
     struct fixture *fix = *state;
@@ -251,7 +211,6 @@ int main(void)
         TEST(test_the_timers_start_again_in_a_new_term),
         TEST(test_a_repair_waits_as_long_after_the_move_of_an_operator),
         TEST(test_no_repair_starts_while_the_option_is_0),
-        TEST_AFTER(setup_upgrade, test_no_repair_starts_before_its_feature_level),
         TEST_AFTER(setup_many, test_two_partitions_for_each_node_are_copied_at_once),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -651,40 +651,6 @@ static void an_assignment_adds_no_topic_at_the_cost_of_a_member(void **state)
     assert_int_equal(atomic_load(&pool->used), before + sizeof foreign);
 }
 
-static void count_warning(void *arg, int32_t node_id, const char *event)
-{
-    (void)node_id;
-    *(int *)arg += strcmp(event, "group_needs_upgrade") == 0;
-}
-
-static void classic_groups_need_the_feature_level(void **state)
-{
-    static int warnings;
-    struct member a;
-
-    member_init(&a, "");
-    virtual_host_watch(vh, count_warning, &warnings);
-    assert_int_equal(call(*state, &a, STI_CLASSIC_JOIN), STI_E_UNSUPPORTED);
-    assert_int_equal(warnings, 1);
-}
-
-static void a_zero_byte_in_metadata_needs_the_feature_level(void **state)
-{
-    struct offsets o;
-
-    assert_int_equal(fix_create(*state, "t", 1, NULL, NULL), STI_OK);
-    for (uint32_t len = 1; len <= 2; len++) {
-        offsets_init(&o, STI_GROUP_COMMIT, "g", NULL);
-        o.call.flags = STI_GROUP_KAFKA;
-        o.call.member_epoch = -1;
-        offsets_add(&o, "t", 0, 5);
-        o.rows[0].metadata = "a";
-        o.rows[0].metadata_len = len;
-        assert_int_equal(offsets_run(*state, &o), STI_OK);
-        assert_int_equal(o.rows[0].status, len == 1 ? STI_OK : STI_E_UNSUPPORTED);
-    }
-}
-
 static int count_topic_checks(void *self, const struct sti_request *request, int operation,
                               int resource, const char *name, struct sti_err *err)
 {
@@ -792,8 +758,6 @@ int main(void)
         TEST(an_assignment_adds_no_topic_at_the_cost_of_a_member),
         TEST(a_missing_topic_is_authorized_like_a_hidden_one),
         TEST(a_subscription_is_read_up_to_the_limit_on_names),
-        TEST(members_of_another_protocol_type_keep_their_offsets),
-        TEST_FIRST_LEVEL(a_zero_byte_in_metadata_needs_the_feature_level),
-        TEST_FIRST_LEVEL(classic_groups_need_the_feature_level)};
+        TEST(members_of_another_protocol_type_keep_their_offsets)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

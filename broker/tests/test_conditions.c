@@ -206,15 +206,6 @@ static void test_the_mode_is_no_default(void **state)
     assert_non_null(strstr(t.call.err.msg, "set it for a single topic"));
 }
 
-static void test_an_old_feature_level(void **state)
-{
-    struct fixture *fix = *state;
-    assert_int_equal(fix_create(fix, "t", 1, "append.mode", "conditional"), STI_E_UNSUPPORTED);
-    assert_int_equal(fix_create(fix, "t", 1, "validator", "v"), STI_E_UNSUPPORTED);
-    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
-    assert_int_equal(SEND(.flags = STI_PRODUCE_CONDITIONAL).status, STI_E_UNSUPPORTED);
-}
-
 /* A new node has the newest feature level. */
 static int setup(void **state)
 {
@@ -234,7 +225,6 @@ int main(void)
         TEST(headers),
         TEST(a_mirror_keeps_offsets_and_timestamps),
         TEST(the_mode_is_no_default),
-        cmocka_unit_test_setup_teardown(test_an_old_feature_level, fix_setup, fix_teardown),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

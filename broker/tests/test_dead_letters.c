@@ -359,7 +359,13 @@ static struct {
 
 static void second_responds(struct sti_task *task)
 {
+    static const uint8_t success[51];
+    static struct sti_slice response;
     (void)task;
+
+    response = sti_slice_borrow(success, sizeof success);
+    sent.call->response = &response;
+    sent.call->response_count = 1;
     sent.call->done(sent.call, sent.len > 1000 ? STI_E_MESSAGE_TOO_LARGE : STI_OK, NULL);
 }
 
@@ -369,7 +375,7 @@ static int on_peer_call(struct sti_peer_connection *connection, struct sti_peer_
     struct cursor in = cursor_of_slices(peer_call->request, peer_call->request_count);
     (void)connection;
 
-    if (strcmp(peer_call->method, "dead_letters") != 0 || in.left > sizeof sent.bytes) {
+    if (strcmp(peer_call->method, "gateway") != 0 || in.left > sizeof sent.bytes) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "not connected");
     }
 
@@ -384,9 +390,9 @@ static int on_peer_call(struct sti_peer_connection *connection, struct sti_peer_
 static void on_respond(struct sti_peer_incoming *incoming, int status, const struct sti_err *err,
                        const struct sti_slice *response, uint32_t count)
 {
+    struct cursor in = cursor_of_slices(response, count);
     (void)err;
-    (void)response;
-    *(int *)incoming->user = count == 0 ? status : STI_E_INTERNAL;
+    *(int *)incoming->user = status == STI_OK ? (int32_t)cursor_get32(&in) : status;
     flag_raise(&done);
 }
 
@@ -397,7 +403,7 @@ static int serve(struct fixture *fix, size_t len)
                                        sti_slice_borrow(sent.bytes + len / 2, len - len / 2)};
     int status = STI_E_INTERNAL;
     struct sti_peer_incoming incoming = {
-        .method = "dead_letters", .request = slices, .request_count = 2, .user = &status};
+        .method = "gateway", .request = slices, .request_count = 2, .user = &status};
 
     done = (struct flag){0};
     forward_serve(fix->self, &incoming);
@@ -429,29 +435,12 @@ static struct fixture *start_cluster(void **state)
     const struct timespec moment = {.tv_nsec = 1000000};
     struct fixture *fix = *state;
     struct topic_call t;
-    uint64_t index;
-    size_t len;
 
     sent.host = &fix->host;
     fix->fp->vtable.call = on_peer_call;
     fix->fp->vtable.respond = on_respond;
 
-    /* An upgrade is in progress, so the calls have the old format. test_gateway.c has the new one. */
-    const struct catalog_node old = {.id = SECOND,
-                                     .disk_id = {SECOND},
-                                     .incarnation = 100 + SECOND,
-                                     .level = CATALOG_LEVEL_QUEUES,
-                                     .address = "",
-                                     .rack = "",
-                                     .version = ""};
-    uint8_t *command = catalog_encode_register(&(struct catalog_register){.node = &old}, &len);
-    fake_metadata_append(fix->fm, command, len);
-    free(command);
     cl_start(fix);
-
-    command = catalog_encode_level(CATALOG_LEVEL_QUEUES, &len);
-    assert_int_equal(fake_metadata_commit(fix->fm, command, len, &index, &t.err), STI_OK);
-    free(command);
     cl_create(fix, "dead", cl_second_self, 2);
     topic_call_init(&t, "t", 1);
     t.call.replicas = cl_self;
@@ -506,8 +495,10 @@ static void test_calls_of_other_nodes(void **state)
         sent.bytes[pos] ^= 0x80;
     }
 
-    /* Only the principal and the leader epoch of the batch may differ. */
-    assert_int_equal(stored, 1 + strlen(eve.principal) + 4);
+    /* Only the client's names, its connection, the position of a read and the leader epoch of the
+     * batch may differ. */
+    size_t names_len = strlen(eve.principal) + 2 * strlen("dead_letters");
+    assert_int_equal(stored, 1 + names_len + 8 + 12 + 4);
     assert_int_equal(fake_storage_check_dense(fix->fs, "dead", 1), stored);
 }
 

@@ -249,10 +249,10 @@ static void device_open(struct fixture *fix, struct device *device)
 }
 
 /* The topic "t" has two partitions, and `a` is open. */
-static int setup_with(void **state, int (*node_setup)(void **state), bool is_remote)
+static int setup_with(void **state, bool is_remote)
 {
     wire = (struct wire){.is_used = is_remote};
-    (void)node_setup(state);
+    (void)setup(state);
     assert_int_equal(fix_create(*state, "t", 2, NULL, NULL), STI_OK);
     device_open(*state, a);
     return 0;
@@ -260,17 +260,12 @@ static int setup_with(void **state, int (*node_setup)(void **state), bool is_rem
 
 static int setup_here(void **state)
 {
-    return setup_with(state, setup, false);
+    return setup_with(state, false);
 }
 
 static int setup_there(void **state)
 {
-    return setup_with(state, setup, true);
-}
-
-static int setup_upgrade(void **state)
-{
-    return setup_with(state, setup_first_level, true);
+    return setup_with(state, true);
 }
 
 static int close_all(void **state)
@@ -606,17 +601,6 @@ static void test_a_leader_refuses_an_unknown_operation(void **state)
     wire.has_new_operation = true;
     SUBSCRIBE(a, 1, "t", 0, STI_FROM_END, 0);
     assert_events(a, 1, "-1:INVALID_ARGUMENT ");
-}
-
-static void test_older_nodes_get_no_call(void **state)
-{
-    struct broker *broker = ((struct fixture *)*state)->self;
-
-    broker->catalog->image->lowest_level = 0;
-    PUBLISH(a, 1, "t", 0, NULL, 1);
-    SUBSCRIBE(a, 2, "t", 0, STI_FROM_END, 0);
-    assert_events(a, 1, "1=UNSUPPORTED -2:UNSUPPORTED ");
-    assert_int_equal(wire.calls[BROKER_LANE_APPENDS] + wire.calls[BROKER_LANE_READS], 0);
 }
 
 static void test_waiting_records_have_limits(void **state)
@@ -1796,7 +1780,6 @@ int main(void)
         THERE(test_failures_of_the_connection_are_retried),
         THERE(test_a_malformed_response_fails_its_records),
         THERE(test_a_leader_refuses_an_unknown_operation),
-        cmocka_unit_test_setup_teardown(test_older_nodes_get_no_call, setup_upgrade, close_all),
         HERE(test_waiting_records_have_limits),
         BOTH(test_a_quota_delays_records_beyond_their_timeout),
         BOTH(test_a_stop_ends_what_closed_clients_have_left),

@@ -174,47 +174,6 @@ static void test_refusals(void **state)
     assert_string_equal(show(fix, &eve, NULL), "");
 }
 
-static void test_feature_level(void **state)
-{
-    const struct catalog_group_change change = {"g", "", "", {{LOCK, "1000"}}, 1};
-    struct fixture *fix = *state;
-    struct sti_err err;
-    uint64_t index;
-    size_t len;
-    uint8_t *command = catalog_encode_level(CATALOG_LEVEL_QUEUES - 1, &len);
-
-    fake_metadata_append(fix->fm, command, len);
-    free(command);
-    fix->node.last_end = STI_END_ORDERLY;
-    fix_start(fix);
-    assert_int_equal(set(fix, &root, "g", LOCK, "1s"), STI_E_UNSUPPORTED);
-    assert_says(last.call.err.msg, "finalize-upgrade");
-    assert_int_equal(fix_create(fix, "t", 1, TOPIC_CONFIG_DEAD_LETTERS, "true"), STI_E_UNSUPPORTED);
-
-    command = catalog_encode_group(&change, &len);
-    assert_int_equal(fake_metadata_commit(fix->fm, command, len, &index, &err), STI_E_UNSUPPORTED);
-    free(command);
-    assert_string_equal(show(fix, &root, "g"), "");
-}
-
-static void test_feature_level_of_consumer_settings(void **state)
-{
-    struct fixture *fix = *state;
-    size_t len;
-    uint8_t *command = catalog_encode_level(CATALOG_LEVEL_GROUP_SESSIONS - 1, &len);
-
-    fake_metadata_append(fix->fm, command, len);
-    free(command);
-    fix->node.last_end = STI_END_ORDERLY;
-    fix_start(fix);
-    assert_int_equal(set(fix, &root, "g", CONSUMER_SESSION, "1m"), STI_E_UNSUPPORTED);
-    assert_says(last.call.err.msg, "finalize-upgrade");
-
-    /* Kafka's AlterConfigs resets every key that it leaves out. No command may have this one. */
-    FAKE_SET(fix->fm, commit_status, STI_E_IO);
-    assert_int_equal(set(fix, &root, "g", CONSUMER_SESSION, NULL), STI_OK);
-}
-
 static void test_rights(void **state)
 {
     struct fixture *fix = *state;
@@ -342,8 +301,6 @@ int main(void)
         NODE_TEST(test_every_setting_is_stored),
         cmocka_unit_test(test_durations),
         NODE_TEST(test_refusals),
-        NODE_TEST(test_feature_level),
-        NODE_TEST(test_feature_level_of_consumer_settings),
         NODE_TEST(test_rights),
         NODE_TEST(test_changes_in_flight),
         NODE_TEST(test_quota_and_owner),

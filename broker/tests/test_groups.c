@@ -1226,7 +1226,7 @@ int main(void)
         TEST(joins_wait_while_many_removals_are_not_stored),
         TEST(a_large_machine_still_limits_the_names_of_a_subscription),
         TEST(a_hundred_members_settle),
-        TEST_FIRST_LEVEL(one_member_reads_everything_and_a_restart_keeps_its_offsets),
+        TEST_OLD_LEVEL(one_member_reads_everything_and_a_restart_keeps_its_offsets),
         TEST(a_failed_load_loses_no_offset),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

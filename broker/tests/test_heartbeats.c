@@ -200,13 +200,6 @@ static void in_a_mixed_group_only_other_members_get_start_offsets(void **state)
     assert_int_equal(reader_poll(fix, &kafka), STI_E_UNKNOWN_MEMBER);
 }
 
-static void heartbeats_need_the_feature_level(void **state)
-{
-    struct reader r;
-    kafka_init(&r, "k");
-    assert_int_equal(reader_poll(*state, &r), STI_E_UNSUPPORTED);
-}
-
 static void members_do_not_pause_faster_than_they_are_stored(void **state)
 {
     enum { NAMES = 20000 }; /* 5 MB */
@@ -644,7 +637,6 @@ int main(void)
         TEST(a_deletion_of_offsets_waits_for_new_topics),
         cmocka_unit_test(the_prefix_of_an_expression_starts_all_its_matches),
         cmocka_unit_test(regular_expressions_match_whole_names),
-        cmocka_unit_test(regular_expressions_have_the_syntax_of_re2_and_bounded_work),
-        TEST_FIRST_LEVEL(heartbeats_need_the_feature_level)};
+        cmocka_unit_test(regular_expressions_have_the_syntax_of_re2_and_bounded_work)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -416,18 +416,16 @@ static int start_secured(void **state)
     test_host_provide(fix->th, "everybody", &everybody.iface, fix);
     fix->conf.limits.auth = "everybody";
     fix->conf.partitions.producer_bytes_max = fix_total_for(fix, 4096);
-    fix_start(fix);
 
     for (uint64_t i = 0; i < 2; i++) { /* the first key stays */
         const uint64_t key[2] = {1, i};
-        struct sti_err err;
-        uint64_t index;
         size_t len = 0;
         uint8_t *command = catalog_encode_level_and_key(CATALOG_LEVEL_PRODUCER_KEY, key, &len);
-        assert_int_equal(fake_metadata_commit(fix->fm, command, len, &index, &err), STI_OK);
+        fake_metadata_append(fix->fm, command, len);
         free(command);
     }
 
+    fix_start(fix);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     return 0;
 }

@@ -45,15 +45,25 @@ static uint64_t clock_read(void *ctx, int clock_id)
     return clock_id == STI_CLOCK_REALTIME ? atomic_load(&wall_us) : kernel_clock_us(clock_id);
 }
 
-/* The clock stands still at 0, so that ids are counted from there. The fixture is at the first
- * feature level, so they are not scrambled. */
+static void start_without_key(struct fixture *fix)
+{
+    size_t len;
+    uint8_t *command = catalog_encode_level(CATALOG_LEVEL, &len);
+
+    fake_metadata_append(fix->fm, command, len);
+    free(command);
+    fix_start(fix);
+}
+
+/* The clock stands still at 0, so that ids are counted from there. The feature level comes
+ * without a key, so they are not scrambled. */
 static int start(void **state)
 {
     struct fixture *fix = fix_new();
 
     atomic_store(&wall_us, 0);
     fix->host.clock_us = clock_read;
-    fix_start(fix);
+    start_without_key(fix);
     *state = fix;
     return 0;
 }
@@ -107,7 +117,7 @@ static void test_few_commands(void **state)
     for (int i = 0; i < 100000; i++) {
         assert_int_equal(id_get(fix), i);
     }
-    assert_in_range(fix->fm->index, 1, 8);
+    assert_in_range(fix->fm->index, 2, 9);
 }
 
 /* The metadata is restored from an older copy, which does not know of the ids that were given
@@ -128,7 +138,7 @@ static void test_older_metadata(void **state)
     }
 
     atomic_store(&wall_us, 6000000);
-    fix_start(fix);
+    start_without_key(fix);
     assert_true(id_get(fix) > last);
 }
 

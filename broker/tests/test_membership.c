@@ -1,5 +1,5 @@
-/* test_membership.c -- the feature level of a new cluster, the contact of a controller, and the
- * registration after a restart. */
+/* test_membership.c -- the feature levels that are finalized without an operator, the contact of a
+ * controller, and the registration after a restart. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <time.h>
@@ -10,8 +10,8 @@
 
 static const struct timespec moment = {.tv_nsec = 1000000};
 
-/* Start the first node of a new cluster with `count` configured nodes. */
-static struct fixture *first_of(uint32_t count)
+/* Prepare one of `count` configured nodes. */
+static struct fixture *one_of(uint32_t count)
 {
     struct fixture *fix = fix_new();
 
@@ -20,62 +20,40 @@ static struct fixture *first_of(uint32_t count)
     fix->conf.cluster.session_timeout_ms = 600000;
     fix->node.incarnation = 100 + SELF;
     fix->node.cluster_count = count;
+    return fix;
+}
+
+/* Start the first node of a new cluster. */
+static struct fixture *first_of(uint32_t count)
+{
+    struct fixture *fix = one_of(count);
     fix_start(fix);
     fix_wait_serving(fix);
     return fix;
 }
 
-static bool is_finalized(struct fixture *fix)
+static uint32_t level_of(struct fixture *fix)
 {
     const struct catalog_image *image = catalog_get(((struct broker *)fix->self)->catalog);
-    bool finalized = catalog_level_finalized(image, CATALOG_LEVEL);
+    uint32_t level = image->level;
     catalog_unref(image);
-    return finalized;
+    return level;
 }
 
-static void on_quota_stored(struct sti_access *call)
-{
-    flag_raise(call->user);
-}
-
-static int store_quota(struct fixture *fix)
-{
-    const struct sti_request request = {.struct_size = sizeof request, .client_id = ""};
-    const struct sti_quota quota = {
-        .struct_size = sizeof quota, .name = "User:eve", .fetch_bytes_per_s = 1};
-    const struct sti_access_command command = {.struct_size = sizeof command,
-                                               .operation = STI_ACCESS_SET_QUOTA,
-                                               .user = "",
-                                               .quota = &quota};
-    struct flag done = {0};
-    struct sti_access call = {.struct_size = sizeof call,
-                              .request = &request,
-                              .command = &command,
-                              .done = on_quota_stored,
-                              .user = &done};
-
-    assert_int_equal(fix->vt->access(fix->self, &call, NULL), STI_OK);
-    flag_wait(&done, 1);
-    return call.status;
-}
-
-/* Until then, its features get an error that clients retry. */
+/* Until then, the features of the newest level get an error that clients retry. */
 static void test_a_new_cluster_finalizes_its_level(void **state)
 {
     struct fixture *fix = first_of(2);
     (void)state;
 
-    assert_false(is_finalized(fix)); /* the other node may be older */
-    assert_int_equal(fix_create(fix, "t", 1, "segment.jitter.ms", "1"), STI_E_UNAVAILABLE);
-    assert_int_equal(store_quota(fix), STI_E_UNAVAILABLE);
+    assert_int_equal(level_of(fix), CATALOG_LEVEL_SERVING); /* the other node may be older */
+    assert_int_equal(fix_create(fix, "t", 1, "retention.basis", "timestamp"), STI_E_UNAVAILABLE);
 
     cl_join(fix, SECOND);
-    for (int i = 0; !is_finalized(fix); i++) {
+    for (int i = 0; level_of(fix) != CATALOG_LEVEL; i++) {
         assert_true(i < FIX_PATIENCE_S * 1000);
         nanosleep(&moment, NULL);
     }
-
-    assert_int_equal(store_quota(fix), STI_OK);
     fix_free(fix);
 }
 
@@ -83,7 +61,94 @@ static void test_the_last_node_serves_after_that(void **state)
 {
     struct fixture *fix = first_of(1);
     (void)state;
-    assert_true(is_finalized(fix));
+    assert_int_equal(level_of(fix), CATALOG_LEVEL);
+    fix_free(fix);
+}
+
+static struct flag blames_second;
+
+static void on_health(void *ctx, const char *condition, int level, const char *detail)
+{
+    (void)ctx;
+    if (strcmp(condition, "cluster") == 0 && level == STI_HEALTH_NOT_READY &&
+        strstr(detail, "node 2 is too old") != NULL) {
+        flag_raise(&blames_second);
+    }
+}
+
+/* Start a node whose log has the second node at `level`, and no finalized level. */
+static struct fixture *start_beside(uint32_t level)
+{
+    struct fixture *fix = one_of(2);
+    const struct catalog_node node = {.id = SECOND,
+                                      .disk_id = {SECOND},
+                                      .incarnation = 100 + SECOND,
+                                      .level = level,
+                                      .address = "second",
+                                      .rack = "",
+                                      .version = ""};
+    size_t len;
+
+    uint8_t *command = catalog_encode_register(&(struct catalog_register){.node = &node}, &len);
+    fake_metadata_append(fix->fm, command, len);
+    free(command);
+    fix->host.health = on_health;
+    fix_start(fix);
+    return fix;
+}
+
+static void test_an_upgrade_that_was_never_finalized_keeps_the_way_back(void **state)
+{
+    struct fixture *fix = start_beside(CATALOG_LEVEL_SERVING);
+    (void)state;
+
+    fix_wait_serving(fix);
+    assert_int_equal(level_of(fix), CATALOG_LEVEL_SERVING);
+    fix_free(fix);
+}
+
+static void test_an_old_node_is_awaited_until_it_is_fenced(void **state)
+{
+    struct fixture *fix = start_beside(CATALOG_LEVEL_SERVING - 1);
+    (void)state;
+
+    flag_wait(&blames_second, 1);
+    assert_int_equal(broker_node_check_serving(fix->self, NULL), STI_E_UNAVAILABLE);
+    assert_int_equal(level_of(fix), CATALOG_LEVEL_FIRST);
+
+    cl_fence(fix, SECOND);
+    fix_wait_serving(fix);
+
+    const struct catalog_image *image = catalog_get(((struct broker *)fix->self)->catalog);
+    const struct catalog_node *second = catalog_node(image, SECOND);
+    assert_int_equal(image->level, CATALOG_LEVEL_SERVING);
+    assert_true(second->fenced);
+    assert_int_equal(second->incarnation, 100 + SECOND); /* so its replicas stay valid */
+    assert_string_equal(second->address, "second");
+    catalog_unref(image);
+    fix_free(fix);
+}
+
+static void test_a_standalone_node_starts_only_with_the_level(void **state)
+{
+    const struct sti_lifecycle *life = sti_broker_plugin.life;
+    struct fixture *fix = fix_new();
+    struct sti_err err;
+    (void)state;
+
+    test_host_provide(fix->th, "storage_mmap", &fix->fs->vtable.iface, fix->fs);
+    test_host_provide(fix->th, "metadata", &fix->fm->vtable.iface, fix->fm);
+    test_host_provide(fix->th, "replication", &fix->fr->vtable.iface, fix->fr);
+    fix->provided = true;
+
+    fix->fm->commit_status = STI_E_IO;
+    assert_int_equal(life->create(&fix->host, &fix->conf, &fix->self, &err), STI_OK);
+    assert_int_equal(life->start(fix->self, &err), STI_E_IO);
+    life->destroy(fix->self);
+
+    fix->fm->commit_status = STI_OK;
+    fix_start(fix);
+    assert_int_equal(level_of(fix), CATALOG_LEVEL_SERVING);
     fix_free(fix);
 }
 
@@ -187,6 +252,9 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_a_new_cluster_finalizes_its_level),
         cmocka_unit_test(test_the_last_node_serves_after_that),
+        cmocka_unit_test(test_an_upgrade_that_was_never_finalized_keeps_the_way_back),
+        cmocka_unit_test(test_an_old_node_is_awaited_until_it_is_fenced),
+        cmocka_unit_test(test_a_standalone_node_starts_only_with_the_level),
         cmocka_unit_test(test_a_deposed_controller_has_no_contact),
         cmocka_unit_test(test_new_topics_do_not_keep_a_restarted_controller_out),
     };

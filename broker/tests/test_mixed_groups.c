@@ -763,37 +763,6 @@ static void a_grpc_member_cannot_replace_a_classic_one(void **state)
     settle();
 }
 
-static void set_level(uint32_t level)
-{
-    size_t len;
-    uint8_t *command = catalog_encode_level(level, &len);
-
-    fix_stop(fix);
-    fake_metadata_append(fix->fm, command, len);
-    free(command);
-    fix_start(fix);
-}
-
-static void protocols_mix_only_from_their_feature_level_on(void **state)
-{
-    fix = *state;
-    set_level(CATALOG_LEVEL_MIXED_GROUPS - 1);
-    begin(state, EAGER, STOPPED, false);
-    start(b, KIP_848, false);
-    assert_int_equal(run(b, 2), STI_E_UNAVAILABLE);
-    assert_int_equal(run(a, 1), STI_OK);
-
-    stop(a);
-    settle();
-    start(a, EAGER, false);
-    assert_int_equal(run(a, 2), STI_E_UNAVAILABLE);
-    assert_int_equal(a->call.refusal, STI_CLASSIC_NOT_YET);
-
-    set_level(CATALOG_LEVEL_MIXED_GROUPS);
-    settle();
-    assert_true(a->reads != 0 && b->reads != 0);
-}
-
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -809,7 +778,6 @@ int main(void)
         TEST(a_join_that_is_not_stored_ends_at_its_deadline_or_when_cancelled),
         TEST(a_refused_join_leaves_the_group_classic),
         TEST(a_grpc_member_cannot_replace_a_classic_one),
-        TEST_FIRST_LEVEL(protocols_mix_only_from_their_feature_level_on),
         TEST(a_partition_never_has_two_readers)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

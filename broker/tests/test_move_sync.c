@@ -52,9 +52,9 @@ static int setup(void **state)
     return 0;
 }
 
-static void begin_move(struct fixture *fix, uint32_t level)
+static void begin_move(struct fixture *fix)
 {
-    virtual_cluster_start(fix, level);
+    virtual_cluster_start(fix, CATALOG_LEVEL);
     cl_create(fix, "t", cl_second, 1);
     cl_move(fix, cl_self, 1);
     virtual_host_run(vh, MOMENT_US);
@@ -119,7 +119,7 @@ static void test_a_move_waits_for_one_sync_and_appends_do_not(void **state)
     struct fixture *fix = *state;
     struct copy copy;
 
-    begin_move(fix, CATALOG_LEVEL);
+    begin_move(fix);
     copy_send(fix, &copy, 0, /* transactional */ true);
     assert_true(copy.stored);
     assert_int_equal(syncs.count, 0);
@@ -141,7 +141,7 @@ static void test_a_transaction_is_synced_on_the_replica_that_remains_alone(void 
     struct fixture *fix = *state;
     struct copy copy;
 
-    begin_move(fix, CATALOG_LEVEL);
+    begin_move(fix);
     join_isr(fix);
     copy_send(fix, &copy, 0, /* transactional */ true);
     assert_false(copy.stored);
@@ -155,7 +155,7 @@ static void test_a_failed_sync_or_report_is_repeated(void **state)
 {
     struct fixture *fix = *state;
 
-    begin_move(fix, CATALOG_LEVEL);
+    begin_move(fix);
     join_isr(fix);
     end_sync(STI_E_DISK_FULL);
     assert_int_equal(syncs.count, 0); /* not in a busy loop */
@@ -175,7 +175,7 @@ static void test_a_sync_of_an_earlier_epoch_does_not_count(void **state)
 {
     struct fixture *fix = *state;
 
-    begin_move(fix, CATALOG_LEVEL);
+    begin_move(fix);
     join_isr(fix);
     cl_change_isr(fix, cl_second, 1);
     join_isr(fix);
@@ -192,23 +192,9 @@ static void test_a_topic_in_memory_moves_without_a_sync(void **state)
 
     fix->fs->vtable.iface.caps &= ~(uint64_t)STI_STORAGE_DURABLE;
     fix->fs->vtable.sync = NULL;
-    begin_move(fix, CATALOG_LEVEL);
+    begin_move(fix);
     join_isr(fix);
     assert_false(is_moving(fix));
-}
-
-static void test_before_the_upgrade_is_final_a_new_replica_syncs_at_once(void **state)
-{
-    struct fixture *fix = *state;
-
-    begin_move(fix, CATALOG_LEVEL_SYNCED_MOVES - 1);
-    join_isr(fix);
-    assert_false(is_moving(fix));
-
-    /* An older node could not apply a report. */
-    unsigned proposals = fix->fm->proposals;
-    end_sync(STI_OK);
-    assert_int_equal(fix->fm->proposals, proposals);
 }
 
 int main(void)
@@ -220,7 +206,6 @@ int main(void)
         TEST(a_failed_sync_or_report_is_repeated),
         TEST(a_sync_of_an_earlier_epoch_does_not_count),
         TEST(a_topic_in_memory_moves_without_a_sync),
-        TEST(before_the_upgrade_is_final_a_new_replica_syncs_at_once),
     };
     return cmocka_run_group_tests_name("broker_move_sync", tests, NULL, NULL);
 }

@@ -339,18 +339,6 @@ static void test_automatic_topics_count(void **state)
     fix_free(fix);
 }
 
-/* The previous release would lose the owner in its snapshots. */
-static void test_no_owner_before_the_level(void **state)
-{
-    struct fixture *fix = node_new();
-    (void)state;
-
-    fix->node.last_end = STI_END_ORDERLY;
-    fix_start(fix);
-    assert_int_equal(create(fix, &eve, "a", 6), STI_OK);
-    fix_free(fix);
-}
-
 /* A repeated creation is not checked against the limits, so it must not be larger. */
 static void test_a_repeat_cannot_be_larger(void **state)
 {
@@ -477,19 +465,6 @@ static void test_partitions_and_settings_have_separate_rights(void **state)
     fix_free(fix);
 }
 
-static void test_no_kafka_settings_before_the_level(void **state)
-{
-    struct fixture *fix = fix_new();
-    (void)state;
-
-    fix->node.last_end = STI_END_ORDERLY; /* not a first start, so the level stays 2 */
-    fix_start(fix);
-    assert_int_equal(fix_create(fix, "a", 1, "flush.messages", "1"), STI_E_UNSUPPORTED);
-    assert_int_equal(fix_create(fix, "a", 1, "compression.type", "zstd"), STI_E_UNSUPPORTED);
-    assert_int_equal(fix_create(fix, "a", 1, "compression.type", "producer"), STI_OK);
-    fix_free(fix);
-}
-
 /* The series of produced records: a bit for the first letter of each topic, and the count of the
  * row "*". */
 struct series {
@@ -566,12 +541,10 @@ int main(void)
         cmocka_unit_test(test_the_reserve_is_for_small_owners),
         cmocka_unit_test(test_automatic_creations_have_a_share),
         cmocka_unit_test(test_automatic_topics_count),
-        cmocka_unit_test(test_no_owner_before_the_level),
         cmocka_unit_test(test_a_repeat_cannot_be_larger),
         cmocka_unit_test(test_rate),
         cmocka_unit_test(test_clients_share_the_series_of_topics),
         cmocka_unit_test(test_partitions_and_settings_have_separate_rights),
-        cmocka_unit_test(test_no_kafka_settings_before_the_level),
         cmocka_unit_test(test_settings)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

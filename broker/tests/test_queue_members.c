@@ -276,20 +276,6 @@ static void a_worker_needs_the_right_to_read_its_topics(void **state)
 
 /* ---- kinds ---- */
 
-static void queue_groups_need_their_feature_level(void **state)
-{
-    struct fixture *fix = *state;
-    struct worker w;
-    struct offsets o;
-
-    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
-    worker_init(&w, "t");
-    assert_int_equal(reader_poll(fix, &w.r), STI_E_UNSUPPORTED);
-
-    queue_call_init(&o, STI_GROUP_COMMIT, 0);
-    assert_int_equal(offsets_run(fix, &o), STI_E_UNSUPPORTED);
-}
-
 static void joined(struct sti_group_classic *call)
 {
     flag_raise(call->user);
@@ -464,7 +450,6 @@ int main(void)
         TEST(the_number_of_workers_is_limited),
         TEST(a_group_does_not_get_its_dead_letter_topic),
         TEST(a_worker_needs_the_right_to_read_its_topics),
-        TEST_FIRST_LEVEL(queue_groups_need_their_feature_level),
         TEST(consumers_cannot_use_a_queue_group),
         TEST(workers_cannot_use_a_consumer_group),
         TEST(a_reset_creates_a_queue_group_if_the_name_has_settings),

@@ -39,27 +39,17 @@ static void commit(uint8_t *command, const size_t *len)
     struct sti_err err;
     uint64_t index;
 
-    if (fix->started) {
-        assert_int_equal(fake_metadata_commit(fix->fm, command, *len, &index, &err), STI_OK);
-    } else {
-        fake_metadata_append(fix->fm, command, *len);
-    }
+    assert_int_equal(fake_metadata_commit(fix->fm, command, *len, &index, &err), STI_OK);
     free(command);
 }
 
-static void finalize(void)
-{
-    size_t len;
-    commit(catalog_encode_level(CATALOG_LEVEL_FOLLOWER_READS, &len), &len);
-}
-
-static void join_second(uint32_t level)
+static void join_second(void)
 {
     const struct catalog_listener listener = {.name = "kafka", .host = "second", .port = 9092};
     const struct catalog_node node = {.id = SECOND,
                                       .disk_id = {SECOND},
                                       .incarnation = 100 + SECOND,
-                                      .level = level,
+                                      .level = CATALOG_LEVEL,
                                       .listeners = &listener,
                                       .listener_count = 1,
                                       .address = "",
@@ -91,9 +81,8 @@ static int setup(void **state)
     log_matches = true;
     request = broker_internal_request;
     request.listener = "kafka";
-    join_second(CATALOG_LEVEL_FOLLOWER_READS - 1); /* so the level does not rise by itself */
     cl_start(fix);
-    join_second(CATALOG_LEVEL);
+    join_second();
     cl_create(fix, "t", cl_self, 1);
     FAKE_SET(fix->fr, hold, true);
 
@@ -148,9 +137,6 @@ static void test_a_leader_redirects(void **state)
     (void)state;
 
     fetch("b", 0);
-    assert_row(STI_OK, -1, 2); /* the feature level is too low */
-    finalize();
-    fetch("b", 0);
     assert_row(STI_OK, SECOND, 0);
 
     fetch("b", 4);
@@ -172,7 +158,6 @@ static void test_a_leader_serves_without_a_suitable_follower(void **state)
     static const char *const racks[] = {NULL, "", "a", "c"};
     (void)state;
 
-    finalize();
     for (size_t i = 0; i < sizeof racks / sizeof *racks; i++) {
         fetch(racks[i], 0);
         assert_row(STI_OK, -1, 2);

@@ -132,7 +132,7 @@ static void test_declared_wrong(void **state)
             "2147483647 (such as 64k, 4M, 2G; a plain number counts bytes), found \"1\"");
     refused(fix, five, 1, "f:1: topics[0].config: expected KEY=VALUE, found \"segment.bytes\"");
     refused(fix, six, 1, "f:1: topics[0]: topic r: segment.ms is given twice");
-    assert_int_equal(fix->fm->proposals, 0);
+    assert_int_equal(fix->fm->proposals, 1); /* the feature level */
 
     fix->conf.topics.topics_max = 1;
     refused(fix, two, 2, "f:2: topics[1]: 2 topics are declared, broker.topics_max = 1");

@@ -629,12 +629,6 @@ static void test_old_ids_stay_and_keep_room_for_their_transactions(void **state)
     SEND(&first, 0);
 }
 
-static void test_feature_level(void **state)
-{
-    struct producer p = {.t = {.id = "a", .producer_id = -1}, .request = broker_internal_request};
-    assert_int_equal(call(*state, &p, STI_TRANSACTION_INIT, 0), STI_E_UNSUPPORTED);
-}
-
 static void snapshots_wait_for_their_turn(void **state)
 {
     struct fixture *fix = *state;
@@ -764,7 +758,6 @@ int main(void)
         TEST(test_a_timeout_continues_after_a_load),
         TEST(test_a_loss_counts_after_a_reassignment_to_one_replica),
         TEST(test_old_ids_stay_and_keep_room_for_their_transactions),
-        TEST_FIRST_LEVEL(test_feature_level),
         TEST(test_a_failed_sync_fails_the_batch_at_once),
         TEST(test_a_failed_load_is_retried),
         TEST(test_a_verification_counts_for_one_producer_epoch),

@@ -716,8 +716,7 @@ static int version_begin(struct tier_publish *publish, struct sti_err *err)
     return rc == STI_E_NO_MEMORY ? sti_err_set(err, rc, "out of memory") : STI_OK;
 }
 
-/* Refuse a version that no node can read, or whose kept versions an older leader would collect as
- * garbage. */
+/* Refuse a version that no node can read. */
 static int version_check(struct tier_publish *publish, struct sti_err *err)
 {
     const struct broker_partition *part = publish->part;
@@ -726,23 +725,7 @@ static int version_check(struct tier_publish *publish, struct sti_err *err)
                            "%.80s-%d: its remote log has reached the highest version", part->topic,
                            part->index);
     }
-    if (publish->kept.last == 0) {
-        return STI_OK;
-    }
-
-    const struct catalog_image *image = catalog_get(part->broker->catalog);
-    int rc = catalog_level_require(image, CATALOG_LEVEL_KEPT_OBJECTS,
-                                   "uploads that set records aside", err);
-    catalog_unref(image);
-    if (rc == STI_OK) {
-        return STI_OK;
-    }
-
-    /* Of the two, only STI_E_PRECONDITION reaches a waiting client as a final error. */
-    if (rc == STI_E_UNSUPPORTED) {
-        rc = STI_E_PRECONDITION;
-    }
-    return sti_err_wrap(err, rc, "%.80s-%d", part->topic, part->index);
+    return STI_OK;
 }
 
 static void version_plan(struct tier_io *io)

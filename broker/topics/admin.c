@@ -509,8 +509,7 @@ void broker_topic_call_init(struct broker *broker, struct sti_topic_change *call
 }
 
 /* List a change that adds partitions until it is applied. If it reserves them, check the limits
- * again. So the changes of one node cannot exceed a limit together, even before
- * CATALOG_LEVEL_TOPIC_LIMITS. */
+ * again. So the changes of one node cannot exceed a limit together. */
 static int change_reserve(struct broker *broker, struct broker_change *change, struct sti_err *err)
 {
     struct sti_topic_change *call = change->call;

@@ -111,7 +111,6 @@ int broker_topic_limits_check(struct broker *broker, const struct sti_topic_chan
 /* The limits that the command of a call carries, so that they are checked again when it is applied.
  * @param shares  the topic has an owner, or the caller may not alter the cluster */
 struct catalog_limits broker_topic_limits(const struct broker *broker,
-                                          const struct catalog_image *image,
                                           const struct sti_topic_change *call, bool shares);
 
 /* ---- limits.c: the owner "" is not limited -------------------------------------------------- */

@@ -60,20 +60,12 @@ static int move_check(struct broker *broker, const struct sti_topic_change *call
                       struct sti_err *err)
 {
     const struct broker_disk *disk = broker_disk_find(broker, to);
-    int rc = catalog_level_require(broker->catalog->image, CATALOG_LEVEL_STORAGE_MOVES,
-                                   "moves to another storage", err);
-    if (rc != STI_OK || (disk != NULL && (disk->storage.vtable->caps & STI_STORAGE_DURABLE) != 0)) {
-        return rc;
+    if (disk != NULL && (disk->storage.vtable->caps & STI_STORAGE_DURABLE) != 0) {
+        return STI_OK;
     }
     if (sti_topic_is_internal(call->name)) {
         return sti_err_set(err, STI_E_UNSUPPORTED,
                            "storage %s is not durable: an internal topic cannot move there", to);
-    }
-
-    rc = catalog_level_require(broker->catalog->image, CATALOG_LEVEL_VOLATILE_MOVES,
-                               "moves to storage that is not durable", err);
-    if (rc != STI_OK) {
-        return rc;
     }
 
     return (call->flags & STI_TOPIC_ALLOW_DATA_LOSS) != 0
@@ -228,7 +220,7 @@ static int growth_check(struct broker *broker, const struct sti_topic_change *ca
     const struct catalog_image *image = broker->catalog->image;
     bool owned = catalog->owner[0] != '\0';
 
-    target->limits = broker_topic_limits(broker, image, call, owned || caller[0] != '\0');
+    target->limits = broker_topic_limits(broker, call, owned || caller[0] != '\0');
     bool foreign = caller[0] != '\0' && strcmp(caller, catalog->owner) != 0;
     int rc = broker_topic_limits_check(broker, call, foreign ? "" : catalog->owner, target->more,
                                        false, err);
@@ -273,8 +265,7 @@ static int alter_check(struct broker *broker, struct sti_topic_change *call, con
         target->partitions = catalog->partition_count;
         target->more = call->partitions == -1 ? 0 : call->partitions - catalog->partition_count;
 
-        if (caller[0] != '\0' &&
-            catalog_level_finalized(broker->catalog->image, CATALOG_LEVEL_TOPIC_LIMITS)) {
+        if (caller[0] != '\0') {
             target->paid = target->partitions + target->more;
         }
 
@@ -390,10 +381,8 @@ static void claim_expect(const struct catalog_image *image, const char *name,
 {
     const struct catalog_topic *topic = catalog_find(image, name);
 
-    if (catalog_level_finalized(image, CATALOG_LEVEL_KAFKA_SETTINGS)) {
-        settings->bases[settings->base_count++] =
-            (struct catalog_setting){CATALOG_CLAIM, catalog_setting(topic, CATALOG_CLAIM, NULL)};
-    }
+    settings->bases[settings->base_count++] =
+        (struct catalog_setting){CATALOG_CLAIM, catalog_setting(topic, CATALOG_CLAIM, NULL)};
 }
 
 static int alter_run(struct broker *broker, struct sti_topic_change *call, const char *caller,

@@ -672,7 +672,6 @@ static void image_install(struct broker *broker, struct catalog_image *image)
     count_metrics(broker);
     pthread_mutex_unlock(&broker->admin_mu);
 
-    broker_users_upgrade_if_due(broker);
     broker_cluster_after_publish(broker);
     if (removes) {
         broker->topics->removals_changed(broker);

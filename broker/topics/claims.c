@@ -149,9 +149,8 @@ uint8_t *broker_release_command(const struct catalog_topic *topic, size_t *len)
     return command;
 }
 
-static uint8_t *claim_encode(const struct broker *broker, const struct catalog_image *image,
-                             const struct catalog_topic *topic, const struct broker_claim *claim,
-                             size_t *len)
+static uint8_t *claim_encode(const struct broker *broker, const struct catalog_topic *topic,
+                             const struct broker_claim *claim, size_t *len)
 {
     const struct topic_config_defaults defaults = broker_topic_defaults(broker, topic);
     const uint32_t wanted = claim->setting_count;
@@ -186,13 +185,12 @@ static uint8_t *claim_encode(const struct broker *broker, const struct catalog_i
         (struct catalog_setting){CATALOG_CLAIM, catalog_setting(topic, CATALOG_CLAIM, NULL)};
 
     /* The command is refused if the topic has changed since this image. */
-    bool compares = catalog_level_finalized(image, CATALOG_LEVEL_KAFKA_SETTINGS);
     const struct catalog_alter alter = {.id = topic->id,
                                         .settings = changes,
                                         .setting_count = count,
                                         .expected = seen,
-                                        .expected_count = compares ? wanted + 1 : 0,
-                                        .paid_partitions = compares ? topic->partition_count : 0};
+                                        .expected_count = wanted + 1,
+                                        .paid_partitions = topic->partition_count};
     uint8_t *command = differs ? xcheck(catalog_encode_alter(&alter, len)) : NULL;
 
     free(changes);
@@ -215,9 +213,8 @@ static const struct broker_claim *reservation_find(struct broker_claims *claims,
     return NULL;
 }
 
-uint8_t *broker_claim_command(struct broker *broker, const struct catalog_image *image,
-                              const struct catalog_topic *topic, const struct broker_claim *claim,
-                              size_t *len)
+uint8_t *broker_claim_command(struct broker *broker, const struct catalog_topic *topic,
+                              const struct broker_claim *claim, size_t *len)
 {
     struct broker_claims *claims = &broker->topics->claims;
     const char *claimant = catalog_claimant(topic);
@@ -227,7 +224,7 @@ uint8_t *broker_claim_command(struct broker *broker, const struct catalog_image 
 
     pthread_mutex_lock(&claims->mu);
     const struct broker_claim *reserved = reservation_find(claims, claim->name, claim->instance);
-    uint8_t *command = claim_encode(broker, image, topic, reserved != NULL ? reserved : claim, len);
+    uint8_t *command = claim_encode(broker, topic, reserved != NULL ? reserved : claim, len);
     pthread_mutex_unlock(&claims->mu);
     return command;
 }
@@ -297,7 +294,7 @@ static uint8_t *next_claim(struct broker *broker, const struct catalog_image *im
         const struct catalog_topic *topic = catalog_find(image, claim->name);
         if (topic != NULL && catalog_setting(topic, CATALOG_CLAIM, NULL) == NULL &&
             (claim->partitions == 0 || claim->partitions == topic->partition_count)) {
-            command = claim_encode(broker, image, topic, claim, len);
+            command = claim_encode(broker, topic, claim, len);
             break;
         }
     }

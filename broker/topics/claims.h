@@ -26,9 +26,8 @@ bool broker_claim_is_reserved(struct broker *broker, const char *name);
 
 /* Encode the command that claims a topic, also after a release.
  * @return the caller frees it; NULL if the topic has this claim, or that of another plugin */
-uint8_t *broker_claim_command(struct broker *broker, const struct catalog_image *image,
-                              const struct catalog_topic *topic, const struct broker_claim *claim,
-                              size_t *len);
+uint8_t *broker_claim_command(struct broker *broker, const struct catalog_topic *topic,
+                              const struct broker_claim *claim, size_t *len);
 /* Encode the command that releases a topic. @return the caller frees it */
 uint8_t *broker_release_command(const struct catalog_topic *topic, size_t *len);
 

@@ -188,7 +188,7 @@ static int create_propose(struct broker *broker, struct sti_topic_change *call, 
                                     .settings = settings,
                                     .setting_count = count,
                                     .owner = owner,
-                                    .limits = broker_topic_limits(broker, image, call, shares)};
+                                    .limits = broker_topic_limits(broker, call, shares)};
 
     if (call->request == NULL && (call->flags & RESTORES) != 0) {
         const struct broker_restoration *from =
@@ -254,9 +254,6 @@ static int create_run(struct broker *broker, struct sti_topic_change *call, cons
     int32_t more = 0;
     const struct catalog_image *image = catalog_get(broker->catalog);
 
-    /* Below this feature level, the cluster state cannot store an owner. */
-    const char *owner = catalog_level_finalized(image, CATALOG_LEVEL_TOPIC_OWNERS) ? caller : "";
-
     int rc = name_check(image, call, err);
     if (rc != STI_OK) {
         goto out;
@@ -270,7 +267,7 @@ static int create_run(struct broker *broker, struct sti_topic_change *call, cons
     if (rc != STI_OK) {
         goto out;
     }
-    rc = create_check(broker, call, owner, &more, image->defaults, settings, err);
+    rc = create_check(broker, call, caller, &more, image->defaults, settings, err);
     if (rc != STI_OK) {
         goto out;
     }
@@ -292,7 +289,7 @@ static int create_run(struct broker *broker, struct sti_topic_change *call, cons
         call->replication_factor = call->replication;
         broker_topic_call_respond(call, STI_OK, NULL);
     } else {
-        rc = create_propose(broker, call, owner, image, settings->entries, settings->count, more,
+        rc = create_propose(broker, call, caller, image, settings->entries, settings->count, more,
                             err);
     }
 

@@ -3,7 +3,7 @@
  * A client that may alter the cluster is not limited here, and its owner is "". On a node without
  * authentication that is every client. Any other client has
  *   - a share of the topics and of the partitions. A topic counts for its creator, which the
- *     cluster state stores from CATALOG_LEVEL_TOPIC_OWNERS on. Added partitions count too;
+ *     cluster state stores. Added partitions count too;
  *   - a smaller range for the settings that cost files, memory or time.
  *
  * The quota controller_mutation_rate applies to every client that has it.

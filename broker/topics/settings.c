@@ -231,8 +231,7 @@ static int settings_rewrite(const struct broker *broker, const struct catalog_im
             }
 
             entry.value = out->texts[out->count];
-            if (operation != STI_CONFIG_SET &&
-                catalog_level_finalized(image, CATALOG_LEVEL_KAFKA_SETTINGS)) {
+            if (operation != STI_CONFIG_SET) {
                 out->bases[out->base_count++] = (struct catalog_setting){
                     .key = entry.key, .value = catalog_setting(topic, entry.key, NULL)};
             }
@@ -272,9 +271,7 @@ static int cluster_check(const struct broker *broker, const struct catalog_image
     }
 
     /* During an upgrade, older nodes would not obey a new setting. */
-    const struct topic_setting *setting = topic_setting_find(entry->key);
-    bool is_off = setting->off != NULL && strcmp(entry->value, setting->off) == 0;
-    const struct topic_feature *feature = is_off ? setting->off_needs : setting->needs;
+    const struct topic_feature *feature = topic_setting_find(entry->key)->needs;
     if (feature == NULL) {
         return STI_OK;
     }

@@ -199,12 +199,10 @@ int broker_topic_replicas_check(const struct broker *broker, const struct catalo
 }
 
 struct catalog_limits broker_topic_limits(const struct broker *broker,
-                                          const struct catalog_image *image,
                                           const struct sti_topic_change *call, bool shares)
 {
     const struct broker_topics_conf *conf = broker->topics->conf;
-    if ((call->flags & BROKER_TOPIC_INTERNAL) != 0 ||
-        !catalog_level_finalized(image, CATALOG_LEVEL_TOPIC_LIMITS)) {
+    if ((call->flags & BROKER_TOPIC_INTERNAL) != 0) {
         return (struct catalog_limits){0};
     }
 

@@ -322,8 +322,7 @@ static int resolve_group(struct broker *broker, const struct catalog_image *imag
     return STI_OK;
 }
 
-static int check_call(struct broker *broker, const struct catalog_image *image,
-                      struct sti_transaction_call *call)
+static int check_call(struct broker *broker, struct sti_transaction_call *call)
 {
     const char *id = call->transaction.id;
     int operation = call->operation;
@@ -351,10 +350,6 @@ static int check_call(struct broker *broker, const struct catalog_image *image,
                            id);
     }
 
-    rc = catalog_level_require(image, CATALOG_LEVEL_TRANSACTIONS, "transactions", &call->err);
-    if (rc != STI_OK) {
-        return rc;
-    }
     if (operation == STI_TRANSACTION_INIT && call->timeout_ms == 0) {
         call->timeout_ms = (uint32_t)MIN(TIMEOUT_DEFAULT_MS, max_ms);
     }
@@ -383,7 +378,7 @@ static int route(struct broker *broker, const struct catalog_image *image,
     bool adds = call->operation == STI_TRANSACTION_ADD;
     int32_t index = 0;
 
-    int rc = check_call(broker, image, call);
+    int rc = check_call(broker, call);
     if (rc != STI_OK) {
         return rc;
     }

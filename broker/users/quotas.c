@@ -9,8 +9,8 @@
  *     \1quota  principal_client_id  PRINCIPAL  CLIENT_ID  RATES
  *
  * RATES is PRODUCE_BYTES_PER_S FETCH_BYTES_PER_S [PERCENT MUTATIONS]. The last two may have
- * fractions. They are written only if one is set: see CATALOG_LEVEL_FOUR_QUOTAS. Pairs and the mark
- * `fallback` (struct quota_stored) need CATALOG_LEVEL_SITE_RULES. A name has no control characters.
+ * fractions. They are written only if one is set. A quota may have the mark `fallback` (struct
+ * quota_stored). A name has no control characters.
  * So the entries are sorted by kind and name.
  */
 #include <inttypes.h>
@@ -134,16 +134,6 @@ static bool is_name(const char *text, char end)
     return len > 0 && len <= QUOTA_NAME_MAX && text[len] == end;
 }
 
-static uint32_t level_of(const struct sti_quota *quota)
-{
-    if (is_pair(quota)) {
-        return CATALOG_LEVEL_SITE_RULES;
-    }
-
-    bool has_four = quota->request_percentage > 0 || quota->controller_mutation_rate > 0;
-    return has_four ? CATALOG_LEVEL_FOUR_QUOTAS : CATALOG_LEVEL_KAFKA_ACCESS;
-}
-
 static int quota_validate(struct broker *broker, const struct sti_quota *quota, struct sti_err *err)
 {
     const double rates[] = {(double)quota->produce_bytes_per_s, (double)quota->fetch_bytes_per_s,
@@ -192,18 +182,11 @@ static int quota_change(struct broker *broker, const struct catalog_image *image
         return rc;
     }
 
-    if (!catalog_level_finalized(image, level_of(given))) {
-        return sti_err_set(err, STI_E_UNSUPPORTED,
-                           "older versions cannot read this quota: upgrade all nodes, then run "
-                           "`streamit cluster finalize-upgrade`");
-    }
-
     size_t len = (size_t)snprintf(entry, sizeof entry, "%s%s\t",
                                   head_of(given->of_client_id, is_pair(given)), given->name);
 
     /* Only a new quota gets Kafka's meaning. A stored one would stop limiting some clients. */
-    bool fallback = given->of_client_id && (command->flags & STI_ACCESS_FROM_KAFKA) != 0 &&
-                    (command->flags & STI_ACCESS_SITE_RULES) != 0;
+    bool fallback = given->of_client_id && (command->flags & STI_ACCESS_FROM_KAFKA) != 0;
     for (uint32_t i = 0; old.name == NULL && i < count; i++) {
         if (strncmp(access->entries[i], entry, len) == 0) {
             (void)entry_parse(access->entries[i], name, &old);
@@ -233,7 +216,6 @@ static int quota_change(struct broker *broker, const struct catalog_image *image
         len += (size_t)snprintf(entry + len, sizeof entry - len, "%" PRId64 "\t%" PRId64, produce,
                                 fetch);
 
-        /* Without these two fields, older versions can still read the entry. */
         if (percent > 0 || mutations > 0) {
             len += (size_t)snprintf(entry + len, sizeof entry - len, "\t%.17g\t%.17g", percent,
                                     mutations);

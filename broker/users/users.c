@@ -319,26 +319,10 @@ static int current_check(struct broker *broker, struct sti_access *call,
     *command = (struct sti_access_command){0}; /* an older transport passes a shorter struct */
     memcpy(command, call->command, MIN(call->command->struct_size, sizeof *command));
     command->struct_size = sizeof *command;
-    command->flags &= ~(STI_ACCESS_NEW_ENTRIES | STI_ACCESS_KAFKA_RULES | STI_ACCESS_SITE_RULES);
-
-    /* The plugin may write only entries that all nodes can read. */
-    if (catalog_level_finalized(image, CATALOG_LEVEL_KAFKA_ACCESS)) {
-        command->flags |= STI_ACCESS_NEW_ENTRIES;
-    }
-    if (catalog_level_finalized(image, CATALOG_LEVEL_KAFKA_RULES)) {
-        command->flags |= STI_ACCESS_KAFKA_RULES;
-    }
-    if (catalog_level_finalized(image, CATALOG_LEVEL_SITE_RULES)) {
-        command->flags |= STI_ACCESS_SITE_RULES;
-    }
-
-    /* The level decides what a rule from Kafka's API means, so a new cluster must have it first. */
-    bool from_kafka = (command->flags & STI_ACCESS_FROM_KAFKA) != 0;
+    command->flags |= STI_ACCESS_NEW_ENTRIES | STI_ACCESS_KAFKA_RULES | STI_ACCESS_SITE_RULES;
 
     int rc;
-    if (from_kafka && catalog_level_is_pending(image, CATALOG_LEVEL_KAFKA_ACCESS)) {
-        rc = STI_E_UNSUPPORTED;
-    } else if (is_about_quotas(command->operation)) {
+    if (is_about_quotas(command->operation)) {
         rc = broker_quotas_run(broker, image, command, change, &call->err);
     } else if (command->operation == STI_ACCESS_LOGOUT) {
         rc = broker_logout_run(broker, image, command, change, &call->err);
@@ -351,11 +335,6 @@ static int current_check(struct broker *broker, struct sti_access *call,
 
     if (rc == STI_OK && command->operation == STI_ACCESS_DELETE_USER) {
         broker_quotas_remove_user(command->user, change);
-    }
-
-    if (rc == STI_E_UNSUPPORTED && catalog_level_is_pending(image, CATALOG_LEVEL_KAFKA_ACCESS)) {
-        rc = catalog_level_require(image, CATALOG_LEVEL_KAFKA_ACCESS,
-                                   "stored quotas and Kafka's credentials and rules", &call->err);
     }
 
     catalog_unref(image);
@@ -548,14 +527,6 @@ int broker_users_check_reachable(struct broker *broker, struct sti_err *err)
 
 /* ---- lifecycle ----------------------------------------------------------------------------- */
 
-void broker_users_upgrade_if_due(struct broker *broker)
-{
-    if (catalog_level_finalized(broker->catalog->image, CATALOG_LEVEL_KAFKA_ACCESS) &&
-        atomic_exchange(&broker->users->upgrade_due, false)) {
-        (void)enqueue(broker, &broker->users->upgrade, 0, NULL);
-    }
-}
-
 int broker_users_load(struct broker *broker, const struct catalog_entries *now, struct sti_err *err)
 {
     const struct sti_auth *auth = broker_managed_auth(broker);
@@ -603,13 +574,6 @@ static void on_bootstrapped(struct sti_access *call)
     }
 }
 
-static void on_upgraded(struct sti_access *call)
-{
-    if (call->status != STI_OK && call->status != STI_E_CONFIG) { /* for example, an election */
-        (void)enqueue(call->user, call, RETRY_US, NULL);
-    }
-}
-
 void broker_users_start(struct broker *broker)
 {
     static const struct sti_access_command command = {.struct_size = sizeof command,
@@ -621,16 +585,6 @@ void broker_users_start(struct broker *broker)
     if (broker_managed_auth(broker) != NULL) {
         broker->users->bootstrap =
             (struct sti_access){.command = &command, .done = on_bootstrapped, .user = broker};
-        broker->users->upgrade =
-            (struct sti_access){.command = &command, .done = on_upgraded, .user = broker};
-        atomic_store(&broker->users->upgrade_due, true);
-
-        const struct catalog_image *image = catalog_get(broker->catalog);
-        if (catalog_level_finalized(image, CATALOG_LEVEL_KAFKA_ACCESS)) {
-            atomic_store(&broker->users->upgrade_due, false);
-        }
-
-        catalog_unref(image);
         broker_logins_pause(broker, BROKER_NEVER); /* logins wait until the superuser exists */
         (void)enqueue(broker, &broker->users->bootstrap, 0, NULL);
     }

@@ -61,8 +61,6 @@ struct broker_users {
     struct sti_access_command command; /* the command of the current call, with all fields */
     struct broker_found found;
     struct sti_access bootstrap;
-    struct sti_access upgrade; /* the same command, once more when new entries become possible */
-    _Atomic bool upgrade_due;
     pthread_mutex_t mu;             /* a leaf; protects the fields below */
     struct sti_access *current;     /* the call that is being checked or committed */
     struct sti_access *head, *tail; /* the queue */
@@ -92,8 +90,6 @@ void broker_users_fini(struct broker *broker);
  * @return STI_OK, or the error of the plugin's `load`  @thread state machine */
 int broker_users_load(struct broker *broker, const struct catalog_entries *now,
                       struct sti_err *err);
-/* Upgrade the stored users once the published image has the feature level. @thread state machine */
-void broker_users_upgrade_if_due(struct broker *broker);
 /* Let the plugin create its first superuser. Call it once the cluster metadata is loaded. */
 void broker_users_start(struct broker *broker);
 /* Fail the queued logins and commands. A proposed command ends when the metadata plugin closes. */

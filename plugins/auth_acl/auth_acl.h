@@ -160,11 +160,11 @@ void acl_verifier_compute(struct acl_verifier *verifier, const void *password, s
 /* Find the verifier of a user, which may be NULL. @return NULL if there is none */
 const struct acl_verifier *acl_verifier_find(const struct acl_user *user,
                                              const struct acl_mechanism *mechanism);
-/* Add or replace the entry of a user, with a new token key. It needs STI_ACCESS_NEW_ENTRIES.
+/* Add or replace the entry of a user, with a new token key.
  * @param other  may be NULL */
 void acl_user_store(const struct acl_job *job, const char *name, const struct acl_verifier *newest,
                     const struct acl_verifier *other);
-/* The same for a password, with new salts and at any feature level. This runs the slow hashes. */
+/* The same for a password, with new salts. This runs the slow hashes. */
 void acl_password_store(const struct acl_job *job, const char *name, const char *password);
 /* If the user has this verifier, store its entry again with the same token key, so that its
  * connections stay open. The commit shows whether this node's entries were out of date.
@@ -172,11 +172,11 @@ void acl_password_store(const struct acl_job *job, const char *name, const char 
  * @return false if the verifier is new; nothing is stored then */
 bool acl_verifier_keep(const struct acl_job *job, const struct acl_user *user,
                        const struct acl_verifier *verifier);
-/* The same if all verifiers of the user are of this password. With STI_ACCESS_NEW_ENTRIES, a
- * missing mechanism is added. This runs the slow hashes. */
+/* The same if all verifiers of the user are of this password. A missing mechanism is added.
+ * This runs the slow hashes. */
 bool acl_password_keep(const struct acl_job *job, const struct acl_user *user,
                        const char *password);
-/* Add the entry "salt". It needs STI_ACCESS_NEW_ENTRIES. */
+/* Add the entry "salt". */
 void acl_salt_store(const struct acl_job *job);
 /* Parse a key, or the fields after "user". @return false if they are malformed */
 bool acl_key_parse(const char *hex, struct hmac_sha256_ctx *out);
@@ -239,8 +239,6 @@ int acl_rule_check(const struct sti_acl *rule, struct sti_err *err);
 bool acl_rule_fits_resource(const struct sti_acl *rule);
 /* True if STI_ACL_FULL would let a rule allow more. */
 bool acl_rule_can_be_full(const struct sti_acl *rule);
-/* True if older versions cannot load this rule, so that it needs STI_ACCESS_NEW_ENTRIES. */
-bool acl_rule_is_new(const struct sti_acl *rule);
 /* True if a valid rule would allow more than it does in Kafka, unless its entry is marked. */
 bool acl_rule_needs_mark(const struct sti_acl *rule);
 /* True if the principal of a rule is the subject of a certificate: "User:CN=app,O=Shop". */

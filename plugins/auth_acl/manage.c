@@ -12,16 +12,6 @@ static bool has_flag(const struct acl_job *job, uint32_t flag)
     return (job->command->flags & flag) != 0;
 }
 
-/* @param flag  STI_ACCESS_NEW_ENTRIES, STI_ACCESS_KAFKA_RULES or STI_ACCESS_SITE_RULES */
-static int check_level(const struct acl_job *job, uint32_t flag, struct sti_err *err)
-{
-    return has_flag(job, flag)
-               ? STI_OK
-               : sti_err_set(err, STI_E_UNSUPPORTED,
-                             "older versions cannot read this: upgrade all nodes, then run "
-                             "`streamit cluster finalize-upgrade`");
-}
-
 static int check_entry_limit(const struct acl_job *job, uint32_t more, struct sti_err *err)
 {
     return more == 0 ||
@@ -163,11 +153,6 @@ static int verifier_change(const struct acl_job *job, bool set, struct sti_err *
         return rc;
     }
 
-    rc = check_level(job, STI_ACCESS_NEW_ENTRIES, err);
-    if (rc != STI_OK) {
-        return rc;
-    }
-
     if (set) {
         return verifier_set(job, mechanism, err);
     }
@@ -197,7 +182,7 @@ static enum acl_mark mark_of(const struct acl_job *job, const struct sti_acl *ru
     }
 
     /* Tools create all their rules again at each run. That must not make a stored rule full. */
-    if (stored == NULL && acl_rule_can_be_full(rule) && has_flag(job, STI_ACCESS_SITE_RULES)) {
+    if (stored == NULL && acl_rule_can_be_full(rule)) {
         return ACL_MARK_FULL;
     }
     if (stored != NULL && stored->full) {
@@ -209,28 +194,10 @@ static enum acl_mark mark_of(const struct acl_job *job, const struct sti_acl *ru
     return acl_rule_needs_mark(rule) && !is_covered ? ACL_MARK_KAFKA : ACL_MARK_NONE;
 }
 
-/* Every node loads the entries, and fails on one that it cannot read. So a newer kind of rule needs
- * its feature level. */
 static int entry_add(const struct acl_job *job, const struct sti_acl *rule, enum acl_mark mark,
                      struct sti_err *err)
 {
-    bool has_host = principal_qualifier(rule->principal, NULL) != NULL;
-    bool has_new_type = acl_is_provided(rule->principal) && !acl_is(rule->principal, ACL_OIDC);
-
     int rc = acl_type_check(job->acl, rule->principal, err);
-    if (rc != STI_OK) {
-        return rc;
-    }
-
-    if (has_host || has_new_type || mark == ACL_MARK_FULL || !acl_rule_fits_resource(rule)) {
-        rc = check_level(job, STI_ACCESS_SITE_RULES, err);
-    } else if (mark == ACL_MARK_KAFKA || acl_is_subject(rule->principal) ||
-               acl_is(rule->principal, ACL_OIDC)) {
-        rc = check_level(job, STI_ACCESS_KAFKA_RULES, err);
-    } else if (acl_rule_is_new(rule)) {
-        rc = check_level(job, STI_ACCESS_NEW_ENTRIES, err);
-    }
-
     if (rc == STI_OK) {
         char entry[ACL_ENTRY_SIZE];
         acl_rule_entry(rule, mark, entry);

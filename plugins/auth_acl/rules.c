@@ -220,21 +220,6 @@ int acl_rule_check(const struct sti_acl *rule, struct sti_err *err)
     return rc == STI_OK ? name_check(rule, err) : rc;
 }
 
-bool acl_rule_is_new(const struct sti_acl *rule)
-{
-    /* Older versions take every topic that begins with "__" for internal, and refuse such a
-     * prefix. */
-    bool reserved_prefix = rule->resource == STI_RESOURCE_TOPIC && !rule->deny &&
-                           strncmp(rule->name, "__", 2) == 0 && strchr(rule->name, '*') != NULL;
-
-    bool new_operation = rule->operation > STI_OP_ALL || rule->operation == STI_OP_CLUSTER_ACTION;
-    bool creates_on_cluster =
-        rule->operation == STI_OP_CREATE && rule->resource == STI_RESOURCE_CLUSTER;
-
-    return reserved_prefix || rule->resource == STI_RESOURCE_TRANSACTIONAL_ID || new_operation ||
-           creates_on_cluster;
-}
-
 void acl_rule_entry(const struct sti_acl *rule, enum acl_mark mark, char entry[ACL_ENTRY_SIZE])
 {
     (void)snprintf(entry, ACL_ENTRY_SIZE, "rule\t%s\t%s\t%s\t%s\t%s%s%s", rule->principal,

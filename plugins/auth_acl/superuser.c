@@ -237,7 +237,7 @@ int acl_bootstrap(const struct acl_job *job, struct sti_err *err)
     /* All nodes derive the key for the tokens of a provider's users from this entry. */
     bool needs_salt =
         (acl->provider_caps & STI_IDENTITY_PASSWORDS) != 0 && !job->state->has_salt_key;
-    if (needs_salt && (job->command->flags & STI_ACCESS_NEW_ENTRIES) != 0) {
+    if (needs_salt) {
         acl_salt_store(job);
         return STI_OK;
     }
@@ -259,10 +259,9 @@ int acl_bootstrap(const struct acl_job *job, struct sti_err *err)
         write_marker(acl, conf, existing);
     }
 
-    /* A new cluster may create its superuser before it has reached its feature level. */
+    /* An earlier release may have stored the superuser with only one verifier. */
     bool first_exists = existing != NULL && existing == first_user(conf, NULL);
-    if (first_exists && (job->command->flags & STI_ACCESS_NEW_ENTRIES) != 0 &&
-        acl_user_find(job->state, existing)->has_old_form) {
+    if (first_exists && acl_user_find(job->state, existing)->has_old_form) {
         (void)from_password_file(conf, job, NULL);
     }
 

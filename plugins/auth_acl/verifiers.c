@@ -174,28 +174,15 @@ static struct acl_verifier verifier_new(const struct acl_job *job,
     return verifier;
 }
 
-/* Store a user with `first` and, if the feature level allows it, with a new verifier of the same
- * password for the other mechanism. */
+/* Store a user with `first` and with a new verifier of the same password for
+ * the other mechanism. */
 static void store_completed(const struct acl_job *job, const char *name, const char *token_key,
                             const struct acl_verifier *first, const char *password)
 {
-    if ((job->command->flags & STI_ACCESS_NEW_ENTRIES) != 0) {
-        uint8_t salt[ACL_KEY_LEN];
-        const struct acl_verifier second =
-            verifier_new(job, first->mechanism == &sha256 ? &sha512 : &sha256, password, salt);
-        store(job, name, token_key, first, &second);
-        return;
-    }
-
-    char entry[ACL_USER_ENTRY_SIZE];
-    char *at = entry + snprintf(entry, sizeof entry, "user\t%s\t", name);
-
-    if (acl_user_find(job->state, name) != NULL) {
-        job->change->remove(job->change, entry);
-    }
-
-    (void)key_put(job->acl, verifier_put(at, '\t', first), token_key);
-    job->change->add(job->change, entry);
+    uint8_t salt[ACL_KEY_LEN];
+    const struct acl_verifier second =
+        verifier_new(job, first->mechanism == &sha256 ? &sha512 : &sha256, password, salt);
+    store(job, name, token_key, first, &second);
 }
 
 void acl_password_store(const struct acl_job *job, const char *name, const char *password)
@@ -248,7 +235,7 @@ bool acl_password_keep(const struct acl_job *job, const struct acl_user *user, c
         }
     }
 
-    if (user->has_old_form || (count == 1 && (job->command->flags & STI_ACCESS_NEW_ENTRIES) != 0)) {
+    if (user->has_old_form || count == 1) {
         store_completed(job, user->name, user->token_key, &user->verifiers[0], password);
     } else {
         store_again(job, user);

@@ -150,21 +150,6 @@ class Crashes(moves.MoveCase):
             )
             self.assertIn(b"../journal", dumped.stdout)
 
-    def test_a_move_needs_its_feature_level(self):
-        self.server.daemon, self.server.prefix = harness.FAULT_DAEMON, ["env", "STREAMIT_FEATURE_LEVEL=3"]
-        self.server.start()
-        self.create()
-        refused = self.cli(self.server, "topic", "alter", "t", "--config=storage=disk2", status=1)
-        self.assertIn("moves to another storage", self.error(refused, "UNSUPPORTED"))
-        self.assertEqual(self.server.stop(), 0)
-        self.server.prefix = ["env", "STREAMIT_FEATURE_LEVEL=4"]
-        self.server.start()
-        self.ask("cluster", "finalize-upgrade")
-        refused = self.cli(
-            self.server, "topic", "alter", "t", "--config=storage=storage_memory", "--allow-data-loss", status=1
-        )
-        self.assertIn("moves to storage that is not durable", self.error(refused, "UNSUPPORTED"))
-
 
 if __name__ == "__main__":
     harness.main()

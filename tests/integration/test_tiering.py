@@ -39,12 +39,10 @@ class Tiered(harness.TestCase):
         self.first_ms = int(time.time() * 1000) - 600000
         self.end = 0
 
-    def start(self, *sets, fault=None, level=None):
+    def start(self, *sets, fault=None):
         self.server = self.node(f"node{len(self.nodes)}", [*SOON, *sets], config=harness.with_store(self.folder))
         if fault:
             self.server.daemon, self.server.prefix = harness.FAULT_DAEMON, ["env", f"STREAMIT_FAULT={fault}"]
-        if level:
-            self.server.daemon, self.server.prefix = harness.FAULT_DAEMON, ["env", f"STREAMIT_FEATURE_LEVEL={level}"]
         self.server.start()
         self.client = self.enterContext(grpc_client.Client(self.server))
 
@@ -638,26 +636,6 @@ class OnlyCopy(Tiered):
         self.assertEqual(len(self.ask("topic", "list-remote")["topics"]), 2)
         self.ask("topic", "delete", "t")
         harness.until("the store is empty", lambda: not self.files("*") + self.files("*", "manifests"))
-
-    def test_what_an_older_leader_would_ignore_needs_the_feature_level(self):
-        self.start(level=4)
-        self.create()
-        self.produce(10)
-        self.upload()
-        self.assertIn(
-            "finalize-upgrade",
-            self.fails("UNSUPPORTED", "topic", "alter", "t", "--config=remote.log.copy.disable=true"),
-        )
-        self.alter("remote.log.copy.disable=false")
-        self.server.prefix = []
-        self.restart(lambda: self.stray_manifest(5))
-        self.produce(10)
-        self.assertIn("finalize-upgrade", self.fails("PRECONDITION", "topic", "upload", "t"))
-        self.cli(self.server, "cluster", "finalize-upgrade")
-        harness.until(
-            "the old error has expired", lambda: self.cli(self.server, "topic", "upload", "t", status=None).status == 0
-        )
-        self.server.wait_log("remote_log_set_aside")
 
     def test_stopped_uploads_keep_the_uploaded_records_and_retention(self):
         self.start()

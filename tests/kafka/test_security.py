@@ -332,38 +332,6 @@ class Credentials(KafkaSecurityCase):
             self.refusal(lambda wire: wire.login("eve", "other password", SHA_256))[0], Error.SASL_AUTHENTICATION_FAILED
         )
 
-    def test_new_entries_wait_for_the_feature_level(self):
-        self.start(level=2)
-        admin = self.connect().login("admin", mechanism=SHA_256)
-        if admin.users() != {"admin": [(1, 4096)]}:
-            self.skipTest("only a build with fault points can run at an older level")
-        self.own("user", "create", "admin", "--replace", "--new-password-file", self.path("password"))
-        self.assertEqual(admin.users(), {"admin": [(1, 4096)]})
-        self.assertEqual(
-            admin.create(rule(TOPIC, "t", ALL)) + admin.create(rule(TOPIC, "t", ALTER_CONFIGS)),
-            [Error.NONE, Error.UNSUPPORTED_VERSION],
-        )
-        self.assertEqual(
-            admin.create(rule(TOPIC, "__t", ALL)) + admin.create(rule(TOPIC, "__t", ALL, PREFIXED)),
-            [Error.NONE, Error.UNSUPPORTED_VERSION],
-        )
-        self.assertEqual(
-            (admin.set_user("eve"), admin.set_quota({"user": "eve"}, producer_byte_rate=1)),
-            (Error.UNSUPPORTED_VERSION, Error.UNSUPPORTED_VERSION),
-        )
-        self.host.stop()
-        self.host.prefix = []
-        self.host.start()
-        admin = self.admin()
-        self.cli(
-            self.host,
-            "cluster",
-            "finalize-upgrade",
-            options=["--allow-plaintext", "--user", "admin", "--password-file", self.path("password")],
-        )
-        harness.until("the superuser's second verifier", lambda: admin.users() == {"admin": [(1, 4096), (2, 4096)]})
-        self.assertTrue(self.connect().login("admin", mechanism=SHA_512).is_served())
-
 
 class Acls(KafkaSecurityCase):
     RULES = [
@@ -617,37 +585,12 @@ class KafkasMeaning(KafkaSecurityCase):
             only(TRANSACTIONAL_ID, "pay", operation)
             self.assertEqual(Producer(eve, "pay", False).find(), [Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED])
 
-    def test_other_rules_keep_their_meaning_and_new_ones_wait_for_the_level(self):
-        self.start(level=4)
+    def test_other_rules_keep_their_meaning(self):
+        self.start()
         admin, stored, new = self.admin(), rule(TOPIC, "stored", ALTER), rule(TOPIC, "new", ALTER)
         self.assertEqual(admin.set_user("eve"), Error.NONE)
         self.own("acl", "add", "--principal", "eve", "--allow", "alter", "--topic", "stored")
-        rules = [
-            stored,
-            rule(GROUP, "g", ALL),
-            rule(TOPIC, "x", READ, permission=DENY),
-            new,
-            rule(GROUP, "g", READ, principal="User:CN=app"),
-            rule(TOPIC, "x", READ, principal="User:*", permission=DENY),
-            rule(GROUP, "g", READ, principal="Oidc:app"),
-        ]
-        self.assertEqual(
-            [admin.create(each)[0] for each in rules],
-            [
-                Error.NONE,
-                Error.NONE,
-                Error.NONE,
-                Error.UNSUPPORTED_VERSION,
-                Error.UNSUPPORTED_VERSION,
-                Error.UNSUPPORTED_VERSION,
-                Error.UNSUPPORTED_VERSION,
-            ],
-        )
-        self.host.stop()
-        self.host.prefix = []
-        self.host.start()
-        self.own("cluster", "finalize-upgrade")
-        admin, eve = self.admin(), self.connect().login("eve")
+        eve = self.connect().login("eve")
         self.assertEqual(admin.create(stored, new), [Error.NONE, Error.NONE])
         wide = {ALTER, DESCRIBE, ALTER_CONFIGS, DESCRIBE_CONFIGS}
         self.assertEqual([self.operations(eve, name) for name in ("stored", "new")], [wide, {ALTER, DESCRIBE}])

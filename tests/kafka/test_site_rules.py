@@ -222,45 +222,21 @@ class Site(KafkaSecurityCase):
         self.own("quota", "remove", "--principal", "eve", "--for-client-id", "slow")
         self.assertEqual(self.root.quotas(named), {})
 
-    def test_an_upgrade_allows_nothing_more(self):
-        def load():
-            self.add(rule(TOPIC, "t", WRITE), *(on_cluster(operation) for operation in (ALL, ALTER, DESCRIBE)))
-            self.limit({"client-id": None}, 1)
-            self.limit({"user": "eve"}, FAST)
+    def test_kafkas_tools_do_not_widen_stored_rules_and_quotas(self):
+        """The command stores them in the form that releases before 0.5.0 also used for Kafka's tools."""
+        self.begin()
+        for operation in "all", "alter", "describe":
+            self.own("acl", "add", "--principal", "eve", "--allow", operation, "--cluster")
+        self.own("quota", "set", "--for-client-id", "*", "producer_byte_rate=1")
 
-        def new_forms():
-            pair = self.root.set_quota({"user": "bob", "client-id": "c"}, producer_byte_rate=1)
-            return {
-                pair,
-                *self.root.create(rule(TOPIC, "t", READ, host=HERE)),
-                *self.root.create(rule(GROUP, "g", WRITE)),
-            }
-
-        self.begin(level=5)
-        load()
-        if "full" in self.own("acl", "list").out:
-            self.skipTest("only a build with fault points can run at an older level")
-        self.host.stop()
-        self.host.daemon, self.host.prefix = harness.DAEMON, []
-        self.host.start()
-        self.root = self.admin()
-
-        widen = "acl add --principal eve --allow alter --cluster --full".split()
-        self.assertEqual(new_forms(), {Error.UNSUPPORTED_VERSION})
-        self.assertEqual(
-            self.root.create(rule(TOPIC, "a", READ, host=HERE), rule(TOPIC, "a", READ)),
-            [Error.UNSUPPORTED_VERSION, Error.NONE],
-        )
-        self.assertIn("finalize-upgrade", self.own(*widen, status=1).err)
-
-        limit = "topic alter --name t --config max.decompressed.message.bytes=500".split()
-        self.assertIn("finalize-upgrade", self.own(*limit, status=1).err)
-
-        self.own("cluster", "finalize-upgrade")
-        load()  # as a tool does that keeps the rules in a file
-        self.assertEqual((new_forms(), self.powers(self.eve()), self.is_slowed("c")), ({Error.NONE}, set(), True))
+        # A tool that keeps its rules in a file creates all of them at each run.
+        self.add(rule(TOPIC, "t", WRITE), *(on_cluster(operation) for operation in (ALL, ALTER, DESCRIBE)))
+        self.limit({"client-id": None}, 1)
+        self.limit({"user": "eve"}, FAST)
+        self.assertEqual((self.powers(self.eve()), self.is_slowed("c")), (set(), True))
         self.assertEqual(cluster_operations(self.eve()) & 1 << CLUSTER_ACTION, 0)
-        self.own(*widen)
+
+        self.own(*"acl add --principal eve --allow alter --cluster --full".split())
         self.assertEqual(self.powers(self.eve()), {"add", "remove", "list"})
 
 

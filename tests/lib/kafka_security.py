@@ -181,10 +181,8 @@ class KafkaSecurityCase(harness.TestCase):
             file.write(text.replace("broker: {", 'broker: { auth = "auth_acl";', 1))
         return self.path("node.cfg")
 
-    def start(self, *sets, plaintext="true", level=None):
+    def start(self, *sets, plaintext="true"):
         self.host = self.node(config=self.config(plaintext=plaintext), sets=sets)
-        if level:
-            self.host.daemon, self.host.prefix = harness.FAULT_DAEMON, ["env", f"STREAMIT_FEATURE_LEVEL={level}"]
         self.host.start()
 
     def connect(self, **options):

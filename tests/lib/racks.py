@@ -16,7 +16,6 @@ def start(cluster, partitions=1):
     for node in cluster.nodes.values():
         node.sets.append(f"broker.rack={rack(node)}")
     cluster.start().wait_voters()
-    harness.until("the feature level is raised", lambda: cluster.ask("cluster", "finalize-upgrade") is not None)
     assert cluster.ask("topic", "create", "--name", "t", "--partitions", partitions) is not None
     cluster.wait_in_sync("t")
     leader = cluster.leader("t", 0)

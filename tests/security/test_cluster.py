@@ -74,7 +74,6 @@ class Cluster(SecuredNodeCase, cluster.ClusterCase):
         harness.until("the superuser can log in", lambda: admin.code("Login", user="admin", password=PASSWORD) == "OK")
         admin.login("admin").call("CreateUser", name="eve", password=PASSWORD)
 
-        # A rule for a host needs the feature level that a new cluster enables once all nodes have joined.
         rules = [rule("User:eve\t127.0.0.1", "read", *what) for what in (("topic", "t"), ("group", "g"))]
         harness.until("the rules are added", lambda: admin.code("AddAcls", acls=rules) == "OK")
         harness.until(

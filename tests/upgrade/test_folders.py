@@ -35,6 +35,10 @@ class Open(Folders):
         if "plugins" in written:
             plugin_data.write_on(self, leader("mixed"), written["plugins"])
 
+    def check_level(self, node):
+        """Old data gets the level of 0.6.0 by itself. A higher one would close the way back."""
+        self.assertEqual(self.cli(node, "cluster", "describe", options=["--json"]).json["feature_level"], 7)
+
     def test_standalone(self):
         """The folder of a node that was stopped."""
         for path in archives("standalone"):
@@ -48,6 +52,7 @@ class Open(Folders):
                 else:
                     node.start()
 
+                self.check_level(node)
                 self.check(node, lambda _, node=node: node, written)
                 self.write_on(node, lambda _, node=node: node, written)
                 node.restart()
@@ -104,6 +109,7 @@ class Open(Folders):
         self.cli(None, "cluster", "recover", "--config", config)
         nodes.start(1)
         nodes.wait_formed()
+        self.check_level(nodes[1])
         for topic in [*topics, "__consumer_offsets"]:
             harness.until(f"node 1 leads {topic}", lambda topic=topic: self.led_by_force(nodes, topic))
         nodes.start(2, 3)

@@ -12,11 +12,8 @@ from unittest import mock
 
 import cluster
 import harness
-import kafka_queue
-import kafka_wire
 import queue_states
 from cluster_load import LoadCase
-from kafka_wire import Error
 
 OLD_DAEMON = os.path.join(os.path.abspath(os.environ.get("STREAMIT_OLD_BUILD") or harness.BUILD), "bin", "streamitd")
 OLD_ETC = os.path.join(
@@ -25,7 +22,6 @@ OLD_ETC = os.path.join(
     else harness.ROOT,
     "etc",
 )
-QUEUES_LEVEL = 5
 
 
 class Upgrade(LoadCase):
@@ -75,46 +71,10 @@ class Upgrade(LoadCase):
             finding["name"] for finding in self.cli(node, "doctor", options=["--json"], status=None).json["findings"]
         ]
 
-    def queues_refused(self, node):
-        """A node of the new version says what to do, if the feature level is too low for queue groups."""
-        if self.level(node) >= QUEUES_LEVEL:
-            return
-        self.assertIn(
-            "finalize-upgrade",
-            self.error(
-                self.cli(node, "group", "alter", "q", "--config", "share.retry.backoff.ms=1", status=1), "UNSUPPORTED"
-            ),
-        )
-        change = {
-            "resource_type": kafka_queue.GROUP,
-            "resource_name": "q",
-            "configs": [{"name": "share.retry.backoff.ms", "value": "1"}],
-        }
-        with kafka_wire.Connection(node.kafka) as wire:
-            answers = [
-                wire.call("IncrementalAlterConfigs", 1, resources=[change])["responses"][0],
-                wire.call(
-                    "ShareGroupHeartbeat", 1, group_id="q", member_id="m", member_epoch=0, subscribed_topic_names=["t"]
-                ),
-            ]
-        self.assertEqual(
-            [answer["error_code"] for answer in answers], [Error.INVALID_CONFIG, Error.UNSUPPORTED_VERSION]
-        )
-        for answer in answers:
-            self.assertIn("finalize-upgrade", answer["error_message"])
-
     def queues_work(self, node):
         self.cli(node, "topic", "create", "jobs")
         queue_states.half_done(self, node, node.kafka, "q", "jobs")
         queue_states.wait_for(self, node, "q", unfinished=2, dead=1, lag=6)
-
-    def test_queues_wait_for_their_level(self):
-        node = self.install(self.node(), QUEUES_LEVEL - 1).start()
-        self.install(node, QUEUES_LEVEL).start()
-        self.assertEqual(self.level(node), QUEUES_LEVEL - 1)
-        self.queues_refused(node)
-        self.finalize(node)
-        self.queues_work(node)
 
     def test_a_new_node_has_the_highest_level(self):
         node = self.install(self.node(), 9).start()
@@ -135,8 +95,6 @@ class Upgrade(LoadCase):
         for level in (old + 1, None, old + 1):
             self.install(node, level).start()
             self.cli(node, "topic", "create", f"t{node.starts}")
-            if level:
-                self.queues_refused(node)
         self.assertTrue(self.not_finalized(node))
         self.finalize(node)
         self.assertFalse(self.not_finalized(node))
@@ -159,14 +117,12 @@ class Upgrade(LoadCase):
         self.refused("node 3")
         self.cli(self.servers.servers, "topic", "create", "mixed", "--partitions", 3, "--replication", 3)
         self.servers.wait_in_sync("mixed")
-        self.queues_refused(one)
         self.replace(one, None)
         self.refused("node 1, node 3")
         self.replace(one, self.new)
         self.replace(three, self.new)
         self.assertIn(f"Every node supports feature level {self.new}:", self.cli(one, "cluster", "describe").out)
         self.assertEqual(self.servers.ask("cluster", "describe")["feature_level"], old)
-        self.queues_refused(three)
         self.finalize(one)
         self.finalize(two)  # again: as it is
         harness.until(

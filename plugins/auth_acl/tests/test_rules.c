@@ -246,27 +246,9 @@ static void ignore_entry(struct sti_auth_change *change, const char *entry)
     (void)entry;
 }
 
-/* A node of version 0.4 stops at such an entry. */
-static void test_a_rule_for_a_provider_needs_its_feature_level(void **state)
+static void test_a_node_without_the_provider_loads_its_rule(void **state)
 {
-    static char providers[][PRINCIPAL_PREFIX_SIZE] = {"A:"};
-    const struct sti_acl *rule = &(struct sti_acl){
-        .principal = "A:b", .resource = STI_RESOURCE_TOPIC, .name = "t", .operation = STI_OP_READ};
-    struct sti_access_command command = {.struct_size = sizeof command,
-                                         .operation = STI_ACCESS_ADD_ACLS,
-                                         .flags = STI_ACCESS_NEW_ENTRIES | STI_ACCESS_KAFKA_RULES,
-                                         .acls = &rule,
-                                         .acl_count = 1};
-    struct sti_auth_change change = {.add = ignore_entry};
     (void)state;
-
-    acl.providers = providers;
-    acl.provider_count = 1;
-    assert_int_equal(acl_manage(&acl, &command, &change, NULL), STI_E_UNSUPPORTED);
-    command.flags |= STI_ACCESS_SITE_RULES;
-    assert_int_equal(acl_manage(&acl, &command, &change, NULL), STI_OK);
-
-    /* A node without the provider must still load it. */
     static const char *const entry = "rule\tA:b\ttopic\tt\twrite\tallow";
     acl.provider_count = 0;
     assert_int_equal(acl_load(&acl, 4, &entry, 1, NULL), STI_OK);
@@ -318,7 +300,7 @@ int main(void)
         cmocka_unit_test(test_no_rule_changes_the_principal_of_a_superuser),
         cmocka_unit_test(test_deny_rules_apply_while_anonymous_clients_are_allowed),
         cmocka_unit_test(test_rules_for_the_cluster_while_anonymous_clients_are_allowed),
-        cmocka_unit_test(test_a_rule_for_a_provider_needs_its_feature_level),
+        cmocka_unit_test(test_a_node_without_the_provider_loads_its_rule),
         cmocka_unit_test(test_the_rules_for_hosts_of_one_principal_and_name_have_a_limit),
     };
     return cmocka_run_group_tests(tests, setup, teardown);
