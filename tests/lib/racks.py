@@ -2,8 +2,6 @@
 
 import confluent_kafka
 
-import harness
-
 FOLLOWER_BYTES, REDIRECTS = "streamit_fetch_follower_bytes_total", "streamit_fetch_redirects_total"
 
 
