@@ -11,7 +11,7 @@
  * An append waits for all in-sync replicas, and is retried for the client's timeout_ms. An appender
  * has one append in flight, and only one thread at a time may use it. Free it before its client.
  *
- * Caveats. The cluster needs feature level 5. A server of release 0.2.0 ignores the condition.
+ * Caveats. A server of release 0.2.0 ignores the condition.
  */
 #ifndef STREAMIT_APPENDER_H
 #define STREAMIT_APPENDER_H

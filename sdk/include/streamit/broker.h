@@ -1031,7 +1031,7 @@ struct sti_broker {
 
     /* Queue groups, since 0.21: see broker_queues.h. Any thread. This one opens an empty session.
      * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_PERMISSION_DENIED, STI_E_RESOURCE_EXHAUSTED,
-     * STI_E_UNSUPPORTED (feature level), STI_E_UNAVAILABLE, STI_E_NO_MEMORY */
+     * STI_E_UNAVAILABLE, STI_E_NO_MEMORY */
     int (*queue_open)(void *self, const struct sti_request *request, const char *group,
                       struct sti_queue_session **out, struct sti_err *err);
     /* @return STI_OK; STI_E_THROTTLED, STI_E_UNAVAILABLE, STI_E_TIMED_OUT: done never runs */

@@ -41,8 +41,7 @@ enum sti_classic_refusal {
     STI_CLASSIC_BAD_SESSION = 2, /* INVALID_ARGUMENT: the session timeout is outside the limits */
     STI_CLASSIC_NEEDS_ID = 3,    /* UNKNOWN_MEMBER: join again with the id in `result.member` */
     STI_CLASSIC_LOADING = 4,     /* UNAVAILABLE: this node is loading the group */
-    /* UNAVAILABLE, for a JOIN: the members must tell a new coordinator their protocols, or the
-     * group has members of KIP-848 and the feature level is below 6 */
+    /* UNAVAILABLE, for a JOIN: the members must tell a new coordinator their protocols. */
     STI_CLASSIC_NOT_YET = 5
 };
 
@@ -73,7 +72,6 @@ struct sti_classic_result {
  *   STALE_EPOCH            `generation` is not the current one
  *   PRECONDITION           the member has no protocol in common with the group, or the group has
  *                          only members that poll without KIP-848
- *   UNSUPPORTED            the feature level of the cluster is below 3
  */
 struct sti_group_classic {
     uint32_t struct_size;

@@ -98,7 +98,7 @@ struct sti_group_heartbeat {
 /* The member belongs to a queue group (broker_queues.h). It shares partitions of its topics, and
  * needs READ of them. `owned`, `regex`, `assignor`, the instance id and the timeouts are ignored.
  * Members are not stored, so a new coordinator answers UNKNOWN_MEMBER. PRECONDITION also means that
- * the name is that of a consumer group, and UNSUPPORTED that the feature level is too low. */
+ * the name is that of a consumer group. */
 #define STI_HEARTBEAT_QUEUE 0x1u
 
 /* A member of a group polls for its assignment. The first call joins the group. The member calls

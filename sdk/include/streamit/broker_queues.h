@@ -159,8 +159,8 @@ enum sti_group_settings_operation {
  * If one does not confirm that, the status is UNAVAILABLE, although the change is committed.
  *
  * Statuses: INVALID_ARGUMENT (the name or the operation), CONFIG (a key or a value),
- * PERMISSION_DENIED, RESOURCE_EXHAUSTED (the client has settings for too many groups), UNSUPPORTED
- * (the feature level), THROTTLED, NO_MEMORY, and those of struct sti_proposal (metadata.h). */
+ * PERMISSION_DENIED, RESOURCE_EXHAUSTED (the client has settings for too many groups),
+ * THROTTLED, NO_MEMORY, and those of struct sti_proposal (metadata.h). */
 struct sti_group_settings {
     uint32_t struct_size;
     int32_t operation; /* enum sti_group_settings_operation */

@@ -148,7 +148,7 @@ struct sti_producer_info {
  * Statuses: those above, and COORDINATOR_MOVED; UNAVAILABLE (no coordinator, or it cannot store its
  * state; while it loads, leader_hint is this node); CONCURRENT_TRANSACTIONS (the previous
  * transaction has not ended within a second); RESOURCE_EXHAUSTED (too many ids or partitions);
- * UNSUPPORTED (feature level); THROTTLED; TIMED_OUT; NO_MEMORY. */
+ * THROTTLED; TIMED_OUT; NO_MEMORY. */
 struct sti_transaction_call {
     uint32_t struct_size;
     int32_t operation; /* enum sti_transaction_operation */
