@@ -27,8 +27,8 @@ struct call {
     bool must_succeed;
 };
 
-static const char *const methods[] = {"queue_store",  "queue_resume", "queue_change",
-                                      "dead_letters", "gateway",      "member"};
+static const char *const methods[] = {"queue_store", "queue_resume", "queue_change", "gateway",
+                                      "member"};
 
 static struct sti_binding peer;
 static struct sti_peer_connection *connection;

@@ -17,7 +17,7 @@ EXTRA, SLEEP, SECOND, NO_WAIT, SUCCEEDS = 1, 2, 4, 8, 16
 MAY_FAIL = 0
 LATEST = -2  # the value in the latest response
 NOW_MS = 1_700_000_000_000
-T, D = b"id of the topict", b"id of the topicd"
+T = b"id of the topict"
 TOPIC, BROKER, GROUP = 2, 4, 32  # types of resources
 
 # The value of each field with such a name, unless a step gives another one. An array of structs gets one item.
@@ -399,7 +399,6 @@ def queues():
     write = message(0, request + b"version:" + bytes([0, 1, 3, 1, 0, 2, 0, 0, 1 * 4, 1, 0, 1 * 4 + 1]))
     resume = message(1, request)
     change = message(2, b"\x0a\1q\x10\1")
-    letters = message(3, D + bytes(4) + b"\0\6User:abatch:" + batch())
     describe = kafka("DescribeShareGroupOffsets", group_id="q")
 
     seed(
@@ -416,12 +415,11 @@ def queues():
     )
     seed("queues", "resume", CLUSTER, queue(), load, write, resume, sleep(500), describe)
     seed("queues", "change", CLUSTER, queue(), share("ShareFetch", 0), change, share("ShareFetch", 1, [1], MAY_FAIL))
-    seed("queues", "dead-letters", CLUSTER, create("d"), letters, kafka("Fetch", topic_id=D))
 
     # broker/gateway/forward.c describes the request.
     def forwarded(operation, offset=0, rest=b""):
         client = b"\0\6User:a\0\1c\0\7[::1]:1\0\1l"
-        return message(4, T + bytes(4) + client + struct.pack(">QBqi", 1, operation, offset, -1) + rest)
+        return message(3, T + bytes(4) + client + struct.pack(">QBqi", 1, operation, offset, -1) + rest)
 
     appends = [forwarded(operation, rest=b"batch:" + batch()) for operation in (0, 1)]
     seed("queues", "gateway", CLUSTER, create(), *appends, forwarded(2, 1), forwarded(3), forwarded(4), forwarded(4, 6))
@@ -429,7 +427,7 @@ def queues():
     # broker/gateway/group_call.c describes the request. The id of a member is random, so only a join succeeds.
     def member(call, member_id=b"", topics=b"", rows=b""):
         head = struct.pack(">iiBQII", call, 0, 0, 1, bool(topics), bool(rows))
-        return step(EXTRA, b"\5" + head + b"\0g\0" + member_id + b"\0node-2\0Plugin:p\0p\0\0p\0" + topics + rows)
+        return step(EXTRA, b"\4" + head + b"\0g\0" + member_id + b"\0node-2\0Plugin:p\0p\0\0p\0" + topics + rows)
 
     row = b"t\0" + T + struct.pack(">iqii", 0, 1, 0, 0)
     calls = [member(1, rows=row), member(0, topics=b"t\0"), member(0, b"m", b"t\0", row), member(2, b"m")]
