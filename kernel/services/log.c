@@ -28,6 +28,7 @@
 #include "lib/base/xalloc.h"
 #include "lib/limits/client_key.h"
 #include "streamit/auth.h"
+#include "streamit/text.h"
 
 enum {
     SLOTS = 512, /* events, and events of a client, whose repeats are tracked at a time */
@@ -292,7 +293,7 @@ static size_t clean(const char *text, char *out)
     left = MIN(left, TEXT_BYTES_MAX);
     while (left > 0) {
         uint32_t point;
-        size_t len = utf8_decode(p, left, &point);
+        size_t len = sti_utf8_decode(p, left, &point);
         if (len > 0) {
             memcpy(out + used, p, len);
             used += len;

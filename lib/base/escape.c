@@ -5,33 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-size_t utf8_decode(const uint8_t *text, size_t len, uint32_t *point)
-{
-    static const struct {
-        uint8_t mask, lead;
-        uint32_t least;
-    } forms[] = {{0x80, 0x00, 0}, {0xe0, 0xc0, 0x80}, {0xf0, 0xe0, 0x800}, {0xf8, 0xf0, 0x10000}};
-
-    *point = 0;
-    for (size_t count = 1; count <= 4; count++) {
-        if ((text[0] & forms[count - 1].mask) != forms[count - 1].lead) {
-            continue;
-        }
-
-        *point = (uint32_t)(text[0] & (uint8_t)~forms[count - 1].mask);
-        for (size_t i = 1; i < count; i++) {
-            if (i >= len || (text[i] & 0xc0) != 0x80) {
-                return 0;
-            }
-            *point = *point << 6 | (text[i] & 0x3fu);
-        }
-
-        bool surrogate = *point >= 0xd800 && *point <= 0xdfff;
-        return *point < forms[count - 1].least || *point > 0x10ffff || surrogate ? 0 : count;
-    }
-
-    return 0;
-}
+#include "streamit/text.h"
 
 static bool is_unsafe(uint32_t point)
 {
@@ -57,7 +31,7 @@ size_t escape_text(char *out, size_t size, const void *text, size_t len)
     while (at < len) {
         char code[16];
         uint32_t point;
-        size_t step = utf8_decode(bytes + at, len - at, &point);
+        size_t step = sti_utf8_decode(bytes + at, len - at, &point);
         const char *shown = code;
 
         if (step == 0) {

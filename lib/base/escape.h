@@ -24,8 +24,4 @@ void escape_print(FILE *out, const char *text);
  * memory has run out */
 char *escape_copy(const char *text);
 
-/* Decode the character at `text`; `len` is at least 1.
- * @return its number of bytes, or 0 if it is not valid UTF-8 */
-size_t utf8_decode(const uint8_t *text, size_t len, uint32_t *point);
-
 #endif /* STREAMIT_LIB_BASE_ESCAPE_H */

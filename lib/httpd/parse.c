@@ -5,8 +5,8 @@
 #include <strings.h>
 
 #include "lib/base/base64.h"
-#include "lib/base/escape.h"
 #include "lib/base/xalloc.h"
+#include "streamit/text.h"
 
 /* ---- the target ------------------------------------------------------------------------------ */
 
@@ -205,7 +205,7 @@ void httpd_put_error(struct buffer *out, int error_code, const char *message)
 
     while (at < end) {
         uint32_t point = 0;
-        size_t len = utf8_decode(at, (size_t)(end - at), &point);
+        size_t len = sti_utf8_decode(at, (size_t)(end - at), &point);
         if (len == 0) {
             point = 0xfffd; /* the replacement character */
         }

@@ -5,6 +5,7 @@
  * one allocates nothing. The fuzzer compares it with Jansson.
  */
 #include "records.h"
+#include "streamit/text.h"
 
 /* ---- checking -------------------------------------------------------------------------------- */
 
@@ -27,32 +28,6 @@ static int hex_value(char c)
 
     int lower = c | 0x20;
     return lower >= 'a' && lower <= 'f' ? lower - 'a' + 10 : -1;
-}
-
-size_t records_utf8_len(const char *at, const char *end)
-{
-    static const uint32_t least[] = {0, 0, 0x80, 0x800, 0x10000};
-
-    uint8_t first = (uint8_t)*at;
-    if (first < 0x80) {
-        return 1;
-    }
-
-    size_t len = 2u + (first >= 0xE0) + (first >= 0xF0);
-    if (first < 0xC0 || first > 0xF4 || len > (size_t)(end - at)) {
-        return 0;
-    }
-
-    uint32_t code = first & (0x7Fu >> len);
-    for (size_t i = 1; i < len; i++) {
-        if (((uint8_t)at[i] & 0xC0) != 0x80) {
-            return 0;
-        }
-        code = code << 6 | ((uint8_t)at[i] & 0x3Fu);
-    }
-
-    bool is_surrogate = code >= 0xD800 && code <= 0xDFFF;
-    return code < least[len] || code > 0x10FFFF || is_surrogate ? 0 : len;
 }
 
 static bool fail(struct scanner *in, const char *expected)
@@ -150,7 +125,7 @@ static bool scan_string(struct scanner *in)
             continue;
         }
 
-        size_t len = records_utf8_len(in->at, in->end);
+        size_t len = sti_utf8_len(in->at, (size_t)(in->end - in->at));
         if (len == 0) {
             return fail(in, "UTF-8");
         }

@@ -5,6 +5,7 @@
 #include <nettle/base64.h>
 
 #include "records.h"
+#include "streamit/text.h"
 
 enum { TEXT_LEN_MAX = 255, MESSAGE_LEN_MAX = 400 };
 
@@ -78,7 +79,7 @@ static void put_string(struct records_writer *out, const char *text, size_t len)
 
     put(out, "\"", 1);
     while (at < end) {
-        size_t char_len = records_utf8_len(at, end);
+        size_t char_len = sti_utf8_len(at, (size_t)(end - at));
         bool needs_escape = (uint8_t)*at < ' ' || *at == '"' || *at == '\\';
         if (char_len > 0 && !needs_escape) {
             at += char_len;
@@ -108,18 +109,6 @@ static void put_base64(struct records_writer *out, const uint8_t *data, size_t l
     put(out, "\"", 1);
 }
 
-static bool is_utf8(const char *text, size_t len)
-{
-    for (const char *at = text, *end = text + len; at < end;) {
-        size_t char_len = records_utf8_len(at, end);
-        if (char_len == 0) {
-            return false;
-        }
-        at += char_len;
-    }
-    return true;
-}
-
 /* ---- records --------------------------------------------------------------------------------- */
 
 /* Add bytes as the member `name`, or as NAME_base64 if they are not UTF-8. */
@@ -127,7 +116,7 @@ static void put_member(struct records_writer *out, const char *name, const void 
 {
     if (data == NULL) {
         records_write(out, "\"%s\":null", name);
-    } else if (is_utf8(data, len)) {
+    } else if (sti_utf8_is_valid(data, len)) {
         records_write(out, "\"%s\":", name);
         put_string(out, data, len);
     } else {

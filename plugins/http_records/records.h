@@ -117,9 +117,6 @@ int records_envelope_read(struct records_span body, bool is_binary, records_visi
 
 enum { RECORDS_JSON_DEPTH_MAX = 1000 };
 
-/* The length of the UTF-8 character (RFC 3629) at `at`, which is before `end`; 0 if it is invalid. */
-size_t records_utf8_len(const char *at, const char *end);
-
 /* Check that a text is one JSON value (RFC 8259). The functions below take only such values, and
  * parts of them.
  * @param value  out: the text without the white space around it

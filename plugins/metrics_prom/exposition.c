@@ -7,6 +7,7 @@
 #include <string.h>
 
 #include "lib/base/escape.h"
+#include "streamit/text.h"
 
 /* Names are valid until the kernel ends, so a pointer to the last one is enough. */
 struct walk {
@@ -81,7 +82,7 @@ static void put_labels(FILE *out, const char *at)
             /* One character, or one byte if it is not valid UTF-8. */
             char shown[16];
             uint32_t point;
-            len = utf8_decode((const uint8_t *)at, (size_t)(end - at), &point);
+            len = sti_utf8_decode(at, (size_t)(end - at), &point);
             len = escape_text(shown, sizeof shown, at, len == 0 ? 1 : len);
             (void)fprintf(out, "%s%s", shown[0] == '\\' ? "\\" : "", shown);
         }

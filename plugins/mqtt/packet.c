@@ -1,6 +1,8 @@
 /* packet.c -- the data types and properties of MQTT's packets. packet.h has the contract. */
 #include "packet.h"
 
+#include "streamit/text.h"
+
 enum property_type { UNKNOWN, FLAG, U16, U32, VARINT, TEXT, BINARY, TEXT_PAIR };
 
 static const uint8_t property_types[] = {[PAYLOAD_FORMAT] = FLAG,
@@ -26,24 +28,13 @@ static const uint8_t property_types[] = {[PAYLOAD_FORMAT] = FLAG,
 
 bool mqtt_is_text(struct bytes text)
 {
-    static const uint32_t smallest[] = {0x20, 0xa0, 0x800, 0x10000}; /* by the number of bytes */
+    for (size_t pos = 0, step; pos < text.len; pos += step) {
+        uint32_t code;
+        step = sti_utf8_decode(text.data + pos, text.len - pos, &code);
 
-    for (size_t i = 0; i < text.len;) {
-        uint32_t first = text.data[i++];
-        int extra = (first >= 0xc0) + (first >= 0xe0) + (first >= 0xf0);
-        uint32_t code = first & (0x7fu >> extra);
-        for (int n = 0; n < extra; n++, i++) {
-            if (i == text.len || (text.data[i] & 0xc0) != 0x80) {
-                return false;
-            }
-            code = code << 6 | (text.data[i] & 0x3fu);
-        }
-
-        bool is_bad_start = first >= 0x7f && first < 0xc0;
-        bool is_surrogate = code >= 0xd800 && code <= 0xdfff;
+        bool is_control = code < 0x20 || (code >= 0x7f && code <= 0x9f);
         bool is_noncharacter = (code >= 0xfdd0 && code <= 0xfdef) || (code & 0xfffe) == 0xfffe;
-        if (is_bad_start || is_surrogate || is_noncharacter || code < smallest[extra] ||
-            code > 0x10ffff) {
+        if (step == 0 || is_control || is_noncharacter) {
             return false;
         }
     }

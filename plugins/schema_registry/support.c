@@ -4,6 +4,8 @@
 #include <endian.h>
 #include <inttypes.h>
 
+#include "streamit/text.h"
+
 /* jansson needs about 100 bytes for a value that takes 3 in the input. No request or record that
  * makes sense has this many, since a schema is a single string in it. */
 enum { JSON_VALUES_MAX = 20000, EMPTY_DEPTH_MAX = 8 };
@@ -43,33 +45,12 @@ bool sr_equal(const char *a, const char *b)
     return a == NULL || b == NULL ? a == b : strcmp(a, b) == 0;
 }
 
-/* The length of the character at `at`, whose first byte is not ASCII; 0 if RFC 3629 forbids it. */
-static size_t utf8_len(const unsigned char *at, size_t left)
-{
-    static const uint32_t least[] = {0, 0, 0x80, 0x800, 0x10000};
-    size_t len = 2u + (at[0] >= 0xe0) + (at[0] >= 0xf0);
-    if (at[0] < 0xc0 || at[0] > 0xf4 || len > left) {
-        return 0;
-    }
-
-    uint32_t code = at[0] & (0x7fu >> len);
-    for (size_t i = 1; i < len; i++) {
-        if ((at[i] & 0xc0) != 0x80) {
-            return 0;
-        }
-        code = code << 6 | (at[i] & 0x3fu);
-    }
-
-    bool is_surrogate = code >= 0xd800 && code <= 0xdfff;
-    return code < least[len] || code > 0x10ffff || is_surrogate ? 0 : len;
-}
-
 bool sr_is_printable(const char *text)
 {
     const unsigned char *at = (const unsigned char *)text, *end = at + strlen(text);
 
     while (at < end) {
-        size_t len = *at < 0x80 ? 1 : utf8_len(at, (size_t)(end - at));
+        size_t len = sti_utf8_len(at, (size_t)(end - at));
         if (len == 0 || *at < 0x20 || *at == 0x7f) {
             return false;
         }
@@ -123,7 +104,7 @@ void sr_buffer_quote(struct sr_buffer *text, const char *bytes, size_t len)
     text_add(text, "\"", 1);
 
     while (at < end) {
-        size_t step = *at < 0x80 ? 1 : utf8_len(at, (size_t)(end - at));
+        size_t step = sti_utf8_len(at, (size_t)(end - at));
         if (step > 0 && *at >= 0x20 && *at != '"' && *at != '\\') {
             at += step;
             continue;

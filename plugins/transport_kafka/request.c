@@ -11,9 +11,9 @@
 
 #include "connection.h"
 #include "lib/base/encoding.h"
-#include "lib/base/escape.h"
 #include "lib/base/xalloc.h"
 #include "lib/limits/client_key.h"
+#include "streamit/text.h"
 
 enum {
     CLIENT_ID_MAX = 255,
@@ -1013,7 +1013,7 @@ const char *kafka_strdup_utf8(struct kafka_request *request, const char *text)
 
         uint32_t point;
         bool zero = copy[at] == KAFKA_ZERO_FIRST && copy[at + 1] == KAFKA_ZERO_SECOND;
-        step = zero ? 2 : utf8_decode(copy + at, len - at, &point);
+        step = zero ? 2 : sti_utf8_decode(copy + at, len - at, &point);
         if (step == 0) {
             copy[at] = '?';
             step = 1;

@@ -4,6 +4,7 @@ foreach(name status slice plugin)
 endforeach()
 target_compile_definitions(test_sdk_status PRIVATE PROTO_FILE="${PROJECT_SOURCE_DIR}/proto/streamit/v1/streamit.proto")
 target_link_libraries(test_sdk_plugin PRIVATE Threads::Threads)
+streamit_unit_test(test_sdk_text test_text.c LINK PkgConfig::JANSSON)
 streamit_unit_test(test_sdk_storage_template test_storage_template.c ../template/storage.c
   LINK storage_fixture streamit_engine)
 

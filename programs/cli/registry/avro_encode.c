@@ -10,7 +10,7 @@
 
 #include "avro_types.h"
 #include "encoding.h"
-#include "lib/base/escape.h"
+#include "streamit/text.h"
 
 enum { STEPS_MAX = 4 << 20, ENCODED_BYTES_MAX = 8 << 20, NAMES_PER_STEP = 16, BYTES_PER_STEP = 64 };
 
@@ -66,7 +66,7 @@ static bool latin1_parse(const json_t *value, struct buffer *out)
 
     for (size_t pos = 0, len = json_string_length(value); pos < len;) {
         uint32_t point = 0;
-        size_t used = utf8_decode(text + pos, len - pos, &point);
+        size_t used = sti_utf8_decode(text + pos, len - pos, &point);
         if (used == 0 || point > UINT8_MAX) {
             return false;
         }

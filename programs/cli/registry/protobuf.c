@@ -5,13 +5,12 @@
  * lib/console/protobuf.js must give the same JSON.
  */
 #include "protobuf.h"
+#include "streamit/text.h"
 
 #include <endian.h>
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
-
-#include "lib/base/escape.h"
 
 /* A group has no length, so each level reads all levels within it again. */
 enum { GROUP_DEPTH_MAX = 16, NANOS_MAX = 999999999 };
@@ -236,7 +235,7 @@ static bool is_text(const uint8_t *data, size_t len)
 {
     for (size_t pos = 0; pos < len;) {
         uint32_t point = 0;
-        size_t used = utf8_decode(data + pos, len - pos, &point);
+        size_t used = sti_utf8_decode(data + pos, len - pos, &point);
         bool is_control = point < ' ' && point != '\t' && point != '\n' && point != '\r';
         if (used == 0 || is_control) {
             return false;

@@ -3,7 +3,7 @@
 
 #include <string.h>
 
-#include "lib/base/escape.h"
+#include "streamit/text.h"
 
 enum { DEPTH_MAX = 16 };
 
@@ -64,13 +64,8 @@ bool rpc_skip_field(struct cursor *cur, uint32_t type)
 /* The length of the UTF-8 sequence at `data`; 0 if it is invalid or a zero byte. */
 static size_t utf8_step(const uint8_t *data, size_t len)
 {
-    if (data[0] >= 0x80) {
-        uint32_t point;
-        return utf8_decode(data, len, &point);
-    }
-
     /* A zero byte is valid UTF-8, but C code would see only the text before it. */
-    return data[0] == 0 ? 0 : 1;
+    return data[0] == 0 ? 0 : sti_utf8_len(data, len);
 }
 
 bool rpc_text_valid(const uint8_t *data, size_t len)
