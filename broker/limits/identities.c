@@ -10,9 +10,9 @@
 #include <sys/param.h>
 
 #include "lib/base/assert.h"
-#include "lib/base/base64.h"
 #include "lib/base/siphash.h"
 #include "lib/base/xalloc.h"
+#include "streamit/base64.h"
 
 #define TOKEN_PREFIX "~id~"
 /* Kafka clients convert the lifetime to nanoseconds, so a longer one would overflow there. */
@@ -33,7 +33,7 @@ struct token {
 enum {
     PREFIX_LEN = sizeof TOKEN_PREFIX - 1,
     HEAD_LEN = offsetof(struct token, principal),
-    DIGITS_MAX = BASE64_LEN(HEAD_LEN + TEXT_LEN_MAX)
+    DIGITS_MAX = STI_BASE64_LEN(HEAD_LEN + TEXT_LEN_MAX)
 };
 _Static_assert(PREFIX_LEN + DIGITS_MAX <= STI_TOKEN_MAX, "the longest token fits");
 _Static_assert(DIGITS_MAX / 4 * 3 < HEAD_LEN + TEXT_LEN_MAX + 3, "a principal is terminated");
@@ -258,7 +258,7 @@ static void token_issue(const struct broker *broker, const struct broker_provide
 
     call->token = (struct sti_token){.expires_in_ms = (uint64_t)left_ms, .text = TOKEN_PREFIX};
     memcpy(call->token.principal, token.principal, sizeof call->token.principal);
-    (void)base64_encode(call->token.text + PREFIX_LEN, &token, len, true);
+    (void)sti_base64_encode(call->token.text + PREFIX_LEN, &token, len, true);
 }
 
 /* Decode a token into `out`, which is all zero. @return its provider; NULL if it is not genuine */
@@ -269,7 +269,7 @@ static const struct broker_provider *token_read(const struct broker_identities *
 {
     size_t digits = from->secret_len - PREFIX_LEN, len = 0;
     if (digits > DIGITS_MAX ||
-        !base64_decode(out, &len, (const char *)from->secret + PREFIX_LEN, digits) ||
+        !sti_base64_decode(out, &len, (const char *)from->secret + PREFIX_LEN, digits) ||
         len <= HEAD_LEN) {
         return NULL;
     }

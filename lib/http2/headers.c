@@ -6,7 +6,7 @@
 #include <string.h>
 
 #include "http2_internal.h"
-#include "lib/base/base64.h"
+#include "streamit/base64.h"
 
 static bool is_binary(const char *name, size_t len)
 {
@@ -58,7 +58,7 @@ void h2_headers_keep_metadata(struct headers *headers)
 
         if (is_binary(field->name, strlen(field->name))) {
             char *value = (char *)(uintptr_t)field->value; /* gRPC needs no padding */
-            (void)base64_decode(value, &field->value_len, value, field->value_len);
+            (void)sti_base64_decode(value, &field->value_len, value, field->value_len);
             value[field->value_len] = '\0';
         }
         headers->fields[kept++] = *field;
@@ -116,7 +116,7 @@ void h2_percent_decode(char *text)
 
 size_t h2_field_size(const struct h2_header *header)
 {
-    return strlen(header->name) + BASE64_LEN(header->value_len);
+    return strlen(header->name) + STI_BASE64_LEN(header->value_len);
 }
 
 char *h2_field_put(nghttp2_nv *field, char *at, const struct h2_header *header)
@@ -125,7 +125,7 @@ char *h2_field_put(nghttp2_nv *field, char *at, const struct h2_header *header)
 
     memcpy(at, header->name, name_len);
     if (is_binary(header->name, name_len)) {
-        value_len = base64_encode(at + name_len, header->value, value_len, false);
+        value_len = sti_base64_encode(at + name_len, header->value, value_len, false);
     } else if (value_len > 0) {
         memcpy(at + name_len, header->value, value_len);
     }

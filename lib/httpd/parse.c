@@ -4,8 +4,8 @@
 #include <ctype.h>
 #include <strings.h>
 
-#include "lib/base/base64.h"
 #include "lib/base/xalloc.h"
+#include "streamit/base64.h"
 #include "streamit/text.h"
 
 /* ---- the target ------------------------------------------------------------------------------ */
@@ -157,7 +157,7 @@ const char *httpd_parse_authorization(char *header, struct sti_gateway_login *lo
         return len == 0 ? "the header Authorization has no token" : NULL;
     }
 
-    if (!base64_decode(rest, &len, rest, len)) {
+    if (!sti_base64_decode(rest, &len, rest, len)) {
         return "the credentials in the header Authorization are not valid Base64";
     }
 

@@ -9,16 +9,16 @@
  * that never changes, and fails at the proof like a wrong password. No step runs the slow hash.
  */
 #include <nettle/base16.h>
-#include <nettle/base64.h>
 #include <nettle/memops.h>
 
 #include "auth_acl.h"
+#include "streamit/base64.h"
 
 enum {
     FIRST_MAX = 700, /* bytes of the client's first message */
     FINAL_MAX = 2048,
     NONCE_BYTES = 16,
-    SERVER_FIRST_MAX = FIRST_MAX + 2 * NONCE_BYTES + BASE64_ENCODE_RAW_LENGTH(STI_SALT_MAX) + 20
+    SERVER_FIRST_MAX = FIRST_MAX + 2 * NONCE_BYTES + STI_BASE64_LEN(STI_SALT_MAX) + 20
 };
 
 enum step { STEP_FIRST, STEP_FINAL, STEP_ENDED };
@@ -67,8 +67,7 @@ static char *attribute(char **rest, char name)
 /* Write bytes as a string in base64. @return its end */
 static char *base64_put(char *out, const void *bytes, size_t len)
 {
-    base64_encode_raw(out, len, bytes);
-    out += BASE64_ENCODE_RAW_LENGTH(len);
+    out += sti_base64_encode(out, bytes, len, true);
     *out = '\0';
     return out;
 }
@@ -76,19 +75,11 @@ static char *base64_put(char *out, const void *bytes, size_t len)
 /* Decode a string in base64 that has exactly `len` bytes. */
 static bool base64_take(const char *text, uint8_t out[ACL_DIGEST_MAX + 4], size_t len)
 {
-    struct base64_decode_ctx ctx;
     size_t done = 0;
 
-    base64_decode_init(&ctx);
-
     /* The decoder does not know the size of `out`, so the length is checked first. */
-    if (strlen(text) != BASE64_ENCODE_RAW_LENGTH(len)) {
-        return false;
-    }
-    if (!base64_decode_update(&ctx, &done, out, strlen(text), text)) {
-        return false;
-    }
-    return base64_decode_final(&ctx) && done == len;
+    return strlen(text) == STI_BASE64_LEN(len) &&
+           sti_base64_decode(out, &done, text, strlen(text)) && done == len;
 }
 
 /* Write the server's first message. */
@@ -170,7 +161,7 @@ static int step_first(struct acl *acl, const struct acl_state *state,
  * the server's message, because librdkafka 2.0.2 repeats its own part in front. */
 static bool continues(const struct scram *scram, char *message)
 {
-    char header[BASE64_ENCODE_RAW_LENGTH(FIRST_MAX) + 1];
+    char header[STI_BASE64_LEN(FIRST_MAX) + 1];
     const char *binding = attribute(&message, 'c');
     const char *nonce = attribute(&message, 'r');
 

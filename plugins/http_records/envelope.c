@@ -7,10 +7,10 @@
  * is stored: the key "a" has three bytes. In both, null or a missing member means a null key or
  * value. An unknown member is an error, because what it says would be lost.
  */
-#include <nettle/base64.h>
 #include <stdlib.h>
 
 #include "records.h"
+#include "streamit/base64.h"
 
 enum { NAME_LEN_MAX = 40 };
 
@@ -70,20 +70,8 @@ static bool decode_base64(struct records_span string, char *out, size_t *len)
         return false;
     }
 
-    /* Nettle skips white space, so that it would take some sentences for Base64. */
     size_t text_len = records_json_unquote(string, out, string.len);
-    for (size_t i = 0; i < text_len; i++) {
-        if ((uint8_t)out[i] <= ' ') {
-            return false;
-        }
-    }
-
-    /* The output stays behind the input, so they can share the memory. */
-    struct base64_decode_ctx decoder;
-    base64_decode_init(&decoder);
-    *len = text_len;
-    return base64_decode_update(&decoder, len, (uint8_t *)out, text_len, out) != 0 &&
-           base64_decode_final(&decoder) != 0 && text_len % 4 == 0;
+    return sti_base64_decode(out, len, out, text_len);
 }
 
 /* Convert a key or a value into the scratch memory. */

@@ -2,9 +2,8 @@
  *
  * The listener counts that body against the client's memory, so nothing is allocated here.
  */
-#include <nettle/base64.h>
-
 #include "records.h"
+#include "streamit/base64.h"
 #include "streamit/text.h"
 
 enum { TEXT_LEN_MAX = 255, MESSAGE_LEN_MAX = 400 };
@@ -98,13 +97,12 @@ static void put_string(struct records_writer *out, const char *text, size_t len)
 static void put_base64(struct records_writer *out, const uint8_t *data, size_t len)
 {
     enum { PIECE = 3 * 256 }; /* a multiple of 3 needs no padding */
-    char text[BASE64_ENCODE_RAW_LENGTH(PIECE)];
+    char text[STI_BASE64_LEN(PIECE)];
 
     put(out, "\"", 1);
     for (size_t pos = 0; pos < len; pos += PIECE) {
         size_t piece = len - pos < PIECE ? len - pos : PIECE;
-        base64_encode_raw(text, piece, data + pos);
-        put(out, text, BASE64_ENCODE_RAW_LENGTH(piece));
+        put(out, text, sti_base64_encode(text, data + pos, piece, true));
     }
     put(out, "\"", 1);
 }

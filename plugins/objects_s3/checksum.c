@@ -4,6 +4,7 @@
 #include <stdio.h>
 
 #include "lib/base/encoding.h"
+#include "streamit/base64.h"
 #include "streamit/record_batch.h"
 
 const char *s3_checksum_name(enum s3_checksum_kind kind)
@@ -62,7 +63,7 @@ bool s3_checksum_end(struct s3_checksum *sum)
             (void)snprintf(text + 2 * i, 3, "%02x", bytes[i]);
         }
     } else {
-        (void)EVP_EncodeBlock((uint8_t *)text, bytes, (int)len);
+        text[sti_base64_encode(text, bytes, len, true)] = '\0';
     }
 
     (void)snprintf(sum->header, sizeof sum->header, "%s: %s", headers[sum->kind], text);

@@ -5,7 +5,7 @@
 #include <string.h>
 #include <sys/param.h>
 
-#include "lib/base/base64.h"
+#include "streamit/base64.h"
 #include "streamit/record_batch.h"
 #include "streamit/text.h"
 
@@ -306,7 +306,7 @@ static int json_bytes(struct input *in, const json_t *object, const char *name, 
     *len = json_string_length(given);
     if (encoded != NULL) { /* in->bytes is as long as the line, so it fits */
         uint8_t *to = in->bytes + in->bytes_len;
-        if (!base64_decode(to, len, *data, *len)) {
+        if (!sti_base64_decode(to, len, *data, *len)) {
             return sti_err_set(err, STI_E_INVALID_ARGUMENT, "\"%s\" is no base64", other);
         }
         *data = to;

@@ -10,9 +10,9 @@
 
 #include "cli.h"
 #include "lib/base/assert.h"
-#include "lib/base/base64.h"
 #include "lib/base/escape.h"
 #include "profile.h"
+#include "streamit/base64.h"
 
 enum { COLUMNS_DEFAULT = 80 };
 
@@ -235,9 +235,9 @@ json_t *cli_json_ints(const int32_t *values, uint32_t count)
 
 char *cli_base64(const uint8_t *data, size_t len)
 {
-    char *out = malloc(BASE64_LEN(len) + 1);
+    char *out = malloc(STI_BASE64_LEN(len) + 1);
     if (out != NULL) {
-        out[base64_encode(out, data, len, true)] = '\0';
+        out[sti_base64_encode(out, data, len, true)] = '\0';
     }
     return out;
 }

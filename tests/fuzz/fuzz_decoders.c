@@ -7,8 +7,8 @@
 #include <string.h>
 
 #include "fuzz.h"
-#include "lib/base/base64.h"
 #include "programs/cli/registry/decoding.h"
+#include "streamit/base64.h"
 
 static void check(struct decoding *dec)
 {
@@ -49,7 +49,7 @@ static void protobuf_encoder_check(const struct proto_schema *schema, const stru
 
 static void protobuf_check(struct cursor in)
 {
-    static char text[BASE64_LEN(UINT16_MAX)];
+    static char text[STI_BASE64_LEN(UINT16_MAX)];
     size_t len = cursor_get16(&in), bytes;
     const uint8_t *descriptor = cursor_get_bytes(&in, len);
     if (in.failed) {
@@ -57,7 +57,7 @@ static void protobuf_check(struct cursor in)
     }
 
     struct proto_schema *schema;
-    json_t *texts = json_pack("[s%]", text, base64_encode(text, descriptor, len, true));
+    json_t *texts = json_pack("[s%]", text, sti_base64_encode(text, descriptor, len, true));
     if (proto_schema_new(texts, &schema, &bytes, NULL) == STI_OK) {
         struct buffer out = {0};
         struct decoding dec = decoding_begin(in.at, in.left, &out);

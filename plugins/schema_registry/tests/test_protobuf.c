@@ -12,7 +12,7 @@
 
 #include "../protobuf/protobuf.h"
 #include "formats.h"
-#include "lib/base/base64.h"
+#include "streamit/base64.h"
 
 #define P2 "syntax = 'proto2';"
 #define P3 "syntax = 'proto3';"
@@ -53,7 +53,7 @@ static char *base64_of(const void *bytes, size_t len)
 {
     char *text = calloc(len / 3 * 4 + 8, 1);
     assert_non_null(text);
-    (void)base64_encode(text, bytes, len, true);
+    (void)sti_base64_encode(text, bytes, len, true);
     return text;
 }
 

@@ -7,7 +7,7 @@
 #include <string.h>
 #include <sys/param.h>
 
-#include "lib/base/base64.h"
+#include "streamit/base64.h"
 
 enum {
     INPUT_BYTES_MAX = 8 << 20,
@@ -133,11 +133,11 @@ void decoding_put_string(struct decoding *dec, const void *text, size_t len)
 void decoding_put_base64(struct decoding *dec, const uint8_t *data, size_t len)
 {
     enum { PIECE = 3 * 64 }; /* a multiple of 3 needs no padding */
-    char text[BASE64_LEN(PIECE)];
+    char text[STI_BASE64_LEN(PIECE)];
 
     decoding_put(dec, "\"");
     for (size_t pos = 0; pos < len; pos += PIECE) {
-        put(dec, text, base64_encode(text, data + pos, MIN(len - pos, (size_t)PIECE), true));
+        put(dec, text, sti_base64_encode(text, data + pos, MIN(len - pos, (size_t)PIECE), true));
     }
     decoding_put(dec, "\"");
 }

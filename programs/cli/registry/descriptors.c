@@ -8,9 +8,9 @@
 #include <search.h>
 #include <strings.h>
 
-#include "lib/base/base64.h"
 #include "lib/base/xalloc.h"
 #include "protobuf.h"
+#include "streamit/base64.h"
 
 enum { NAME_BYTES_MAX = 512, SCOPES_MAX = 32, ITEMS_MAX = 50000 };
 
@@ -474,7 +474,7 @@ int proto_schema_new(const json_t *texts, struct proto_schema **out, size_t *byt
         size_t len;
 
         /* A registry that ignores ?format=serialized sends the source, which is never Base64. */
-        bool is_descriptor = base64_decode(text, &len, text, strlen(text)) && len > 0;
+        bool is_descriptor = sti_base64_decode(text, &len, text, strlen(text)) && len > 0;
         schema->root = is_descriptor ? file_read(schema, cursor_of_bytes(text, len)) : NULL;
         free(text);
     }

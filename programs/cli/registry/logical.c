@@ -7,7 +7,7 @@
 #include <time.h>
 
 #include "encoding.h"
-#include "lib/base/base64.h"
+#include "streamit/base64.h"
 
 enum { DAY_S = 86400, DECIMAL_BYTES_MAX = 64, DECIMAL_DIGITS_MAX = 160, UUID_LEN = 36 };
 enum { DECIMAL_WORK_BYTES = 68 }; /* enough for DECIMAL_DIGITS_MAX and a sign */
@@ -381,5 +381,5 @@ bool logical_parse_bytes(const json_t *type, const json_t *value, size_t size, s
     if (!json_is_string(value) || buffer_extend(out, len + 1) == NULL) {
         return false;
     }
-    return base64_decode(out->data, &out->len, json_string_value(value), len);
+    return sti_base64_decode(out->data, &out->len, json_string_value(value), len);
 }

@@ -15,9 +15,9 @@
 #include <string.h>
 
 #include "encoding.h"
-#include "lib/base/base64.h"
 #include "lib/base/xalloc.h"
 #include "protobuf.h"
+#include "streamit/base64.h"
 
 #define DIGITS "0123456789"
 
@@ -118,7 +118,7 @@ static bool bytes_encode(const json_t *value, struct buffer *out)
     if (!json_is_string(value) || buffer_extend(out, len + 1) == NULL) {
         return false;
     }
-    return base64_decode(out->data, &out->len, json_string_value(value), len);
+    return sti_base64_decode(out->data, &out->len, json_string_value(value), len);
 }
 
 /* @param out  empty for a string or bytes */

@@ -7,8 +7,8 @@
 #include <cmocka.h>
 
 #include "call.h"
-#include "lib/base/base64.h"
 #include "lib/base/xalloc.h"
+#include "streamit/base64.h"
 
 /* ---- what call.c uses of others ---- */
 
@@ -32,8 +32,8 @@ json_t *cli_json_name(const char *name)
 
 char *cli_base64(const uint8_t *data, size_t len)
 {
-    char *text = xcalloc(1, BASE64_LEN(len) + 1);
-    (void)base64_encode(text, data, len, true);
+    char *text = xcalloc(1, STI_BASE64_LEN(len) + 1);
+    (void)sti_base64_encode(text, data, len, true);
     return text;
 }
 

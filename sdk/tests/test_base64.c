@@ -3,7 +3,7 @@
 #include <stdarg.h>
 #include <string.h>
 
-#include "lib/base/base64.h"
+#include "streamit/base64.h"
 
 #include <cmocka.h>
 
@@ -16,10 +16,10 @@ static void test_known_values(void **state)
     for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
         char text[16] = "";
         size_t len = strlen(rows[i][0]), decoded;
-        assert_int_equal(base64_encode(text, rows[i][0], len, false), strcspn(rows[i][1], "="));
-        assert_int_equal(base64_encode(text, rows[i][0], len, true), BASE64_LEN(len));
+        assert_int_equal(sti_base64_encode(text, rows[i][0], len, false), strcspn(rows[i][1], "="));
+        assert_int_equal(sti_base64_encode(text, rows[i][0], len, true), STI_BASE64_LEN(len));
         assert_string_equal(text, rows[i][1]);
-        assert_true(base64_decode(text, &decoded, text, strlen(text)));
+        assert_true(sti_base64_decode(text, &decoded, text, strlen(text)));
         assert_int_equal(decoded, len);
         assert_memory_equal(text, rows[i][0], len);
     }
@@ -33,15 +33,35 @@ static void test_malformed_text_gives_its_start(void **state)
     for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
         char out[8];
         size_t len;
-        assert_false(base64_decode(out, &len, rows[i], strlen(rows[i])));
+        assert_false(sti_base64_decode(out, &len, rows[i], strlen(rows[i])));
         assert_int_equal(len, 1);
         assert_int_equal(out[0], 'f');
     }
 }
 
+static void test_only_the_64_digits_are_accepted(void **state)
+{
+    unsigned accepted = 0;
+    (void)state;
+
+    for (int byte = 0; byte <= UINT8_MAX; byte++) {
+        const char text[] = {(char)byte, 'A', (char)byte, 'A'};
+        char out[3], again[4];
+        size_t len;
+
+        if (sti_base64_decode(out, &len, text, sizeof text)) {
+            assert_int_equal(sti_base64_encode(again, out, len, true), sizeof text);
+            assert_memory_equal(again, text, sizeof text);
+            accepted++;
+        }
+    }
+    assert_int_equal(accepted, 64);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {cmocka_unit_test(test_known_values),
+                                       cmocka_unit_test(test_only_the_64_digits_are_accepted),
                                        cmocka_unit_test(test_malformed_text_gives_its_start)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
