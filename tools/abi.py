@@ -31,6 +31,7 @@ UNSTABLE = (
     "engine.h",
     "fault.h",
     "option_row.h",
+    "siphash.h",
     "stateless.h",
     "text.h",
 )

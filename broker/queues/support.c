@@ -3,7 +3,7 @@
 
 #include "broker/coordinator/charge.h"
 #include "broker/queues/internal.h"
-#include "lib/base/siphash.h"
+#include "streamit/siphash.h"
 
 enum { ALLOCATION_COST = 32 }; /* bytes in the allocator and in a hash table */
 
@@ -43,11 +43,10 @@ void queue_timer_set(struct queue_group *group, struct queue_timer *timer, uint6
 
 uint64_t queue_hash(const struct queue_group *group, const uint8_t topic_id[16], int32_t partition)
 {
-    struct sip sip = sip_begin(group->secret);
-    sip_word(&sip, (uint32_t)partition, 1);
-    sip_bytes(&sip, topic_id, 16, 1);
-    sip.v[2] ^= 0xff;
-    return sip_end(&sip, 3);
+    struct sti_sip sip = sti_sip_begin(group->secret);
+    sti_sip_word(&sip, (uint32_t)partition, 1);
+    sti_sip_bytes(&sip, topic_id, 16, 16, 1);
+    return sti_sip_end(&sip, 0xff, 3);
 }
 
 int queue_no_memory(struct sti_err *err)

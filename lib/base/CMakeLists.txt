@@ -2,7 +2,7 @@ streamit_library(base address.c buffer.c cgroup.c cores.c cursor.c escape.c hash
 # Only the headers of APR. A program that calls secret.h links the library itself.
 target_include_directories(lib_base SYSTEM PUBLIC ${APR_INCLUDE_DIRS})
 
-foreach(name address containers cores escape hash_table listen units xalloc)
+foreach(name address containers cores escape hash_table listen siphash units xalloc)
   streamit_unit_test(test_base_${name} tests/test_${name}.c LINK lib_base)
 endforeach()
 target_compile_definitions(test_base_units PRIVATE EXAMPLES="${PROJECT_SOURCE_DIR}/tests/lib/units_examples.txt")

@@ -52,10 +52,9 @@ static inline uint64_t client_key_hash_address(const char *name, size_t len)
  * one. This is not inlined, so that an address needs none of its stack and registers. */
 __attribute__((noinline)) static uint64_t client_key_hash_principal(const char *name, size_t len)
 {
-    struct sip s = sip_begin((const uint64_t[2]){0});
-    sip_bytes(&s, name, len, 1);
-    s.v[2] ^= 0xff;
-    return sip_end(&s, 3);
+    struct sti_sip s = sti_sip_begin((const uint64_t[2]){0});
+    sti_sip_bytes(&s, name, len, len, 1);
+    return sti_sip_end(&s, 0xff, 3);
 }
 
 /* The key of the client whose name has `len` bytes. */

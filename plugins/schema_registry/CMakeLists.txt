@@ -21,6 +21,8 @@ streamit_plugin(schema_registry plugin.c api.c deletion.c queries.c records.c re
   settings.c state.c support.c topic.c worker.c
   LINK schema_registry_json schema_registry_protobuf streamit_batch PkgConfig::JANSSON)
 
+streamit_unit_test(test_schema_hash tests/test_hash.c support.c LINK PkgConfig::JANSSON)
+
 add_library(schema_registry_world OBJECT tests/world.c)
 target_link_libraries(schema_registry_world PUBLIC schema_registry_linked)
 target_include_directories(schema_registry_world PUBLIC "${CMAKE_CURRENT_SOURCE_DIR}" tests)

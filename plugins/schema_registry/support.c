@@ -1,9 +1,9 @@
 /* support.c -- see support.h. */
 #include "support.h"
 
-#include <endian.h>
 #include <inttypes.h>
 
+#include "streamit/siphash.h"
 #include "streamit/text.h"
 
 /* jansson needs about 100 bytes for a value that takes 3 in the input. No request or record that
@@ -217,55 +217,14 @@ void sr_index_remove(struct sr_index *index, uint32_t position, const void *item
 
 /* ---- hashes --------------------------------------------------------------------------------- */
 
-static inline uint64_t rotate(uint64_t word, unsigned bits)
-{
-    return word << bits | word >> (64 - bits);
-}
-
-static inline void sip_round(uint64_t v[4])
-{
-    v[0] += v[1];
-    v[2] += v[3];
-    v[1] = rotate(v[1], 13) ^ v[0];
-    v[3] = rotate(v[3], 16) ^ v[2];
-    v[0] = rotate(v[0], 32) + v[3];
-    v[2] += v[1];
-    v[1] = rotate(v[1], 17) ^ v[2];
-    v[3] = rotate(v[3], 21) ^ v[0];
-    v[2] = rotate(v[2], 32);
-}
-
-static inline void sip_absorb(uint64_t v[4], uint64_t word)
-{
-    v[3] ^= word;
-    sip_round(v);
-    sip_round(v);
-    v[0] ^= word;
-}
-
 /* The message is `previous` in little-endian order, followed by the data. */
 uint64_t sr_hash(const struct sr_hash_key *key, uint64_t previous, const void *data, size_t len)
 {
-    uint64_t v[4] = {key->words[0] ^ 0x736f6d6570736575u, key->words[1] ^ 0x646f72616e646f6du,
-                     key->words[0] ^ 0x6c7967656e657261u, key->words[1] ^ 0x7465646279746573u};
-    const char *at = data;
-    uint64_t word;
+    struct sti_sip sip = sti_sip_begin(key->words);
 
-    sip_absorb(v, previous);
-    for (size_t left = len; left >= 8; left -= 8, at += 8) {
-        memcpy(&word, at, 8);
-        sip_absorb(v, le64toh(word));
-    }
-
-    word = 0;
-    memcpy(&word, at, len % 8);
-    sip_absorb(v, le64toh(word) | (uint64_t)(len + 8) << 56);
-
-    v[2] ^= 0xff;
-    for (int i = 0; i < 4; i++) {
-        sip_round(v);
-    }
-    return v[0] ^ v[1] ^ v[2] ^ v[3];
+    sti_sip_word(&sip, previous, 2);
+    sti_sip_bytes(&sip, data, len, sizeof previous + len, 2);
+    return sti_sip_end(&sip, 0xff, 4);
 }
 
 uint64_t sr_hash_number(const struct sr_hash_key *key, uint64_t previous, uint64_t number)
