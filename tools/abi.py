@@ -27,6 +27,7 @@ UNSTABLE = (
     "request.h",
     "schemas.h",
     "peer_sim.h",
+    "alloc.h",
     "base64.h",
     "engine.h",
     "fault.h",

@@ -5,16 +5,15 @@
 #include <stdlib.h>
 
 #include "encoding.h"
-
-enum { CAPACITY_MIN = 64 };
+#include "streamit/alloc.h"
 
 static bool grow(struct buffer *buf, size_t len)
 {
-    if (len > SIZE_MAX / 4 || buf->capacity > SIZE_MAX / 4) {
+    size_t capacity = sti_grown_capacity(buf->capacity, len);
+    if (capacity == 0) {
         return false;
     }
 
-    size_t capacity = 2 * buf->capacity + len + CAPACITY_MIN;
     uint8_t *data = (buf->resize != NULL ? buf->resize : realloc)(buf->data, capacity);
     if (data == NULL) {
         return false;

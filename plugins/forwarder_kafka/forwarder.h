@@ -19,6 +19,7 @@
 #include <sys/param.h>
 #include <sys/queue.h>
 
+#include "streamit/alloc.h"
 #include "streamit/gateway.h"
 #include "topic_names.h"
 #include "window.h"
@@ -189,16 +190,6 @@ struct forwarder {
 /* The forwarder that has `pointer` as its `member`. */
 #define FWD_OF(pointer, member)                                                                    \
     ((struct forwarder *)(void *)((char *)(pointer)-offsetof(struct forwarder, member)))
-
-/* Allocate a small zeroed object. As in the broker, the node ends if that fails. */
-static inline void *fwd_alloc(size_t count, size_t size)
-{
-    void *memory = calloc(count, size);
-    if (memory == NULL) {
-        abort();
-    }
-    return memory;
-}
 
 /* True if `due_us` has come. Otherwise the forwarder has another step at that time. */
 static inline bool fwd_is_due(struct forwarder *fwd, uint64_t due_us)

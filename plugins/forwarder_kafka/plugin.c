@@ -165,7 +165,7 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
         return rc;
     }
 
-    struct forwarder *fwd = *self = fwd_alloc(1, sizeof *fwd);
+    struct forwarder *fwd = *self = sti_xcalloc(1, sizeof *fwd);
     fwd->host = host;
     fwd->conf = conf;
     (void)snprintf(fwd->group, sizeof fwd->group, FWD_GROUP_PREFIX "%s", host->instance);

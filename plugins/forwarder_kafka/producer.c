@@ -98,7 +98,7 @@ int fwd_producer_open(struct forwarder *fwd, struct fwd_link *link, struct sti_e
         return sti_err_set(err, STI_E_CONFIG, "cannot create a producer: %s", reason);
     }
 
-    struct fwd_producer *producer = link->producer = fwd_alloc(1, sizeof *producer);
+    struct fwd_producer *producer = link->producer = sti_xcalloc(1, sizeof *producer);
     producer->client = client;
     producer->events = rd_kafka_queue_get_main(client);
     producer->progress_us = sti_now_us(fwd->host);
@@ -237,7 +237,7 @@ struct fwd_route *fwd_route_get(struct fwd_producer *producer, const char *topic
         }
     }
 
-    route = fwd_alloc(1, sizeof *route);
+    route = sti_xcalloc(1, sizeof *route);
     rd_kafka_topic_conf_t *conf = rd_kafka_default_topic_conf_dup(producer->client);
     rd_kafka_topic_conf_set_partitioner_cb(conf, partitioner);
     rd_kafka_topic_conf_set_opaque(conf, route);
@@ -259,7 +259,7 @@ static void slots_grow(struct fwd_route *route, int32_t count)
         return;
     }
 
-    struct fwd_slot *slots = fwd_alloc((size_t)count, sizeof *slots);
+    struct fwd_slot *slots = sti_xcalloc((size_t)count, sizeof *slots);
     if (route->slots != NULL) {
         memcpy(slots, route->slots, (size_t)route->slot_count * sizeof *slots);
     }

@@ -142,7 +142,7 @@ static int protocol_check(rd_kafka_conf_t *conf, const struct seen *seen, struct
 static int lines_apply(rd_kafka_conf_t *conf, const char *text, struct sti_err *err)
 {
     size_t size = strlen(text) + 1;
-    char *copy = memcpy(fwd_alloc(1, size), text, size);
+    char *copy = memcpy(sti_xcalloc(1, size), text, size);
     char *rest = copy;
     struct seen seen = {0};
     int rc = STI_OK;

@@ -57,7 +57,7 @@ void *fwd_source_assigned(void *user, struct sti_gateway_partition *partition, c
     char target[TARGET_SIZE];
 
     target_format(fwd->conf, topic, target);
-    struct fwd_source *source = fwd_alloc(1, sizeof *source + strlen(target) + 1);
+    struct fwd_source *source = sti_xcalloc(1, sizeof *source + strlen(target) + 1);
     memcpy(source->target, target, strlen(target) + 1);
     source->partition = partition;
     source->topic = topic;
@@ -300,7 +300,7 @@ static bool record_send(struct forwarder *fwd, struct fwd_source *source,
         return false;
     }
 
-    struct fwd_flight *flight = fwd_alloc(1, sizeof *flight);
+    struct fwd_flight *flight = sti_xcalloc(1, sizeof *flight);
     *flight = (struct fwd_flight){.source = source,
                                   .route = source->route,
                                   .offset = record->offset,

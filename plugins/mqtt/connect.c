@@ -189,7 +189,7 @@ static bool properties_apply(struct session *session, struct bytes properties)
 
 static struct will *will_copy(const struct message *from)
 {
-    struct will *will = mqtt_allocated(
+    struct will *will = sti_xcheck(
         malloc(sizeof *will + from->name.len + from->properties.len + from->payload.len));
     struct bytes *parts[] = {&will->message.name, &will->message.properties,
                              &will->message.payload};
@@ -205,7 +205,7 @@ static struct will *will_copy(const struct message *from)
 
 static struct client *client_new(const struct sti_connection *conn, struct bytes id)
 {
-    struct client *client = mqtt_allocated(calloc(1, sizeof *client + id.len + 1));
+    struct client *client = sti_xcheck(calloc(1, sizeof *client + id.len + 1));
 
     client->conn = conn;
     client->key = (struct bytes){memcpy(client->data, id.data, id.len), id.len + 1};
@@ -298,7 +298,7 @@ void mqtt_connect_take_over(struct session *session)
     const struct bytes principal = bytes_of(session->conn->principal);
     size_t id_size = session->client->key.len;
     struct client *client =
-        mqtt_allocated(realloc(session->client, sizeof *client + id_size + principal.len));
+        sti_xcheck(realloc(session->client, sizeof *client + id_size + principal.len));
     memcpy(client->data + id_size, principal.data, principal.len);
     client->key = (struct bytes){client->data, id_size + principal.len};
     session->client = client;

@@ -44,7 +44,7 @@ void mqtt_index_insert(struct index *index, size_t at, struct bytes *item)
 {
     if (index->count == index->capacity) {
         index->capacity = index->capacity * 2 + 16;
-        index->items = mqtt_allocated(realloc(index->items, index->capacity * sizeof item));
+        index->items = sti_xcheck(realloc(index->items, index->capacity * sizeof item));
     }
 
     memmove(index->items + at + 1, index->items + at, (index->count - at) * sizeof item);

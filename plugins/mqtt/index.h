@@ -10,6 +10,7 @@
 #include <stdlib.h>
 
 #include "packet.h"
+#include "streamit/alloc.h"
 
 /* All zero when it is empty. It does not own its items. */
 struct index {
@@ -26,14 +27,5 @@ void *mqtt_index_get(const struct index *index, size_t at, struct bytes key);
 /* The position must keep the order. */
 void mqtt_index_insert(struct index *index, size_t at, struct bytes *item);
 void mqtt_index_remove(struct index *index, size_t at);
-
-/* As everywhere in the node, a small allocation cannot fail. */
-static inline void *mqtt_allocated(void *memory)
-{
-    if (memory == NULL) {
-        abort();
-    }
-    return memory;
-}
 
 #endif /* STREAMIT_MQTT_INDEX_H */

@@ -16,7 +16,7 @@ static int create(const struct sti_host *host, const void *options, void **self,
         return rc;
     }
 
-    struct mqtt *mqtt = mqtt_allocated(calloc(1, sizeof *mqtt));
+    struct mqtt *mqtt = sti_xcheck(calloc(1, sizeof *mqtt));
     mqtt->host = host;
     mqtt->conf = conf;
     mqtt->mapping = mapping;

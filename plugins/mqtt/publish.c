@@ -30,7 +30,7 @@ static bool is_unreleased(const struct session *session, uint16_t id)
 static void unreleased_add(struct session *session, uint16_t id)
 {
     if (session->unreleased == NULL) {
-        session->unreleased = mqtt_allocated(calloc(PACKET_IDS / 8, 1));
+        session->unreleased = sti_xcheck(calloc(PACKET_IDS / 8, 1));
     }
 
     session->unreleased[id / 8] |= (uint8_t)(1u << id % 8);

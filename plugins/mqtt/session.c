@@ -71,7 +71,7 @@ void mqtt_session_fail(struct session *session, enum mqtt_reason reason, const c
 {
     if (!session->is_closing) {
         size_t size = strlen(text) + 1;
-        session->goodbye = mqtt_allocated(malloc(sizeof *session->goodbye + size));
+        session->goodbye = sti_xcheck(malloc(sizeof *session->goodbye + size));
         session->goodbye->reason = reason;
         memcpy(session->goodbye->text, text, size);
     }

@@ -422,7 +422,7 @@ static uint64_t clear_expired(struct store *store, int64_t now_ms)
 
         /* It has no connection, so the end of the round frees it. */
         struct store_request *tombstone =
-            mqtt_allocated(calloc(1, sizeof *tombstone + message->name.len));
+            sti_xcheck(calloc(1, sizeof *tombstone + message->name.len));
         tombstone->message = (struct sti_gateway_message){
             .struct_size = sizeof tombstone->message,
             .topic = store->topic,
@@ -743,7 +743,7 @@ struct store_request *mqtt_store_write_new(const struct sti_connection *conn, st
 
 struct store_request *mqtt_store_sync_new(const struct sti_connection *conn)
 {
-    struct store_request *request = mqtt_allocated(malloc(sizeof *request));
+    struct store_request *request = sti_xcheck(malloc(sizeof *request));
 
     *request = (struct store_request){.size = sizeof *request, .conn = conn};
     return request;
@@ -801,7 +801,7 @@ static void measure(struct sti_meter *meter, struct sti_meter_reading *out)
 struct store *mqtt_store_new(const struct sti_host *host, const struct sti_binding *gateway,
                              uint64_t bytes_max)
 {
-    struct store *store = mqtt_allocated(calloc(1, sizeof *store));
+    struct store *store = sti_xcheck(calloc(1, sizeof *store));
 
     store->host = host;
     store->bytes_max = bytes_max;

@@ -141,7 +141,7 @@ void mqtt_subscribe_deliver(struct session *session, uint64_t tag, const char *t
     uint8_t short_room[SHORT_NAME_BYTES];
 
     size_t name_size = TOPIC_SIZE + (key.data != NULL ? key.len : 0);
-    uint8_t *room = name_size <= sizeof short_room ? short_room : mqtt_allocated(malloc(name_size));
+    uint8_t *room = name_size <= sizeof short_room ? short_room : sti_xcheck(malloc(name_size));
 
     struct delivery delivery = {.filter = filter,
                                 .name =
@@ -334,12 +334,12 @@ static uint32_t filter_add(struct session *session, struct bytes text)
         return FILTERS_MAX;
     }
 
-    struct filter *filter = mqtt_allocated(calloc(1, sizeof *filter + text.len));
+    struct filter *filter = sti_xcheck(calloc(1, sizeof *filter + text.len));
     filter->text = (struct bytes){memcpy(filter->data, text.data, text.len), text.len};
     if (slot == session->slot_count) {
         session->slot_count++;
         session->filters =
-            mqtt_allocated(realloc(session->filters, session->slot_count * sizeof filter));
+            sti_xcheck(realloc(session->filters, session->slot_count * sizeof filter));
     }
     session->filters[slot] = filter;
     session->filter_bytes += text.len;
@@ -456,8 +456,7 @@ void mqtt_handle_subscribe(struct session *session, struct reader body)
         return;
     }
 
-    struct suback *suback =
-        mqtt_allocated(calloc(1, sizeof *suback + count * sizeof *suback->results));
+    struct suback *suback = sti_xcheck(calloc(1, sizeof *suback + count * sizeof *suback->results));
     suback->packet_id = packet_id;
     suback->count = count;
     session->suback = suback;
@@ -590,7 +589,7 @@ void mqtt_subscribe_advance(struct session *session, bool is_woken)
         sync_end(session);
         suback_send(session);
         if (wants_retained && session->replay == NULL) {
-            session->replay = mqtt_allocated(calloc(1, sizeof *session->replay));
+            session->replay = sti_xcheck(calloc(1, sizeof *session->replay));
             session->replay->session = session;
         }
 

@@ -65,7 +65,7 @@ static const struct sr_route routes[] = {
 
 /* ---- replies -------------------------------------------------------------------------------- */
 
-struct sr_buffer *sr_reply(struct sr_request *request, const char *beginning)
+struct sti_string *sr_reply(struct sr_request *request, const char *beginning)
 {
     request->status = 200;
     request->reply.len = 0;
@@ -85,11 +85,11 @@ enum sr_step sr_reject(struct sr_request *request, enum sr_error error, const ch
     char *message;
     va_start(args, format);
     if (vasprintf(&message, format, args) < 0) {
-        abort();
+        sti_xalloc_fail();
     }
     va_end(args);
 
-    struct sr_buffer *reply = sr_reply(request, "{");
+    struct sti_string *reply = sr_reply(request, "{");
     sr_buffer_number(reply, "error_code", error);
     sr_buffer_string(reply, "message", message);
     free(message);
@@ -101,7 +101,7 @@ enum sr_step sr_reject(struct sr_request *request, enum sr_error error, const ch
 bool sr_list_takes(struct sr_request *request)
 {
     const struct sti_http_request *http = request->http;
-    struct sr_buffer *reply = &request->reply;
+    struct sti_string *reply = &request->reply;
 
     if (request->offset > 0) {
         request->offset--;
@@ -371,7 +371,7 @@ static bool segment_parse(struct sr_request *request, const char *kind, const ch
 static bool route_find(struct sr_request *request)
 {
     const struct sti_http_request *http = request->http;
-    struct sr_buffer methods = {0};
+    struct sti_string methods = {0};
 
     for (size_t i = 0; i < sizeof routes / sizeof routes[0] && request->route == NULL; i++) {
         if (!sti_http_path_is(http, routes[i].path)) {

@@ -46,7 +46,7 @@ struct parser {
     struct sr_work work;
     const struct sr_input *input;
     enum sr_json_style style;
-    struct sr_text text;
+    struct sti_string text;
     json_t *defined, *referenced; /* tables from full names to types */
     const struct avro_type *last_named;
     struct pending_default *defaults;
@@ -779,13 +779,13 @@ static int avro_parse(const struct sr_input *input, struct sr_budget *budget,
     if (root != NULL) {
         check_defaults(&parser);
     }
-    const char *text = sr_copy(work, parser.text.bytes, parser.text.len);
+    const char *text = sr_copy(work, parser.text.data, parser.text.len);
     struct avro_schema *schema = sr_alloc(work, 1, sizeof *schema);
 
     json_decref(json);
     json_decref(parser.defined);
     json_decref(parser.referenced);
-    free(parser.text.bytes);
+    free(parser.text.data);
     if (schema == NULL) {
         sr_arena_free(&work->arena);
         *out = NULL;

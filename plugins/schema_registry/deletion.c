@@ -116,7 +116,7 @@ enum sr_step sr_delete_version(struct sr_request *request)
 static void numbers_reply(struct sr_request *request, const struct sr_subject *subject,
                           bool deleted)
 {
-    struct sr_buffer *reply = sr_reply(request, "[");
+    struct sti_string *reply = sr_reply(request, "[");
 
     for (uint32_t i = 0; i < subject->versions.count; i++) {
         const struct sr_version *version = subject->versions.items[i];

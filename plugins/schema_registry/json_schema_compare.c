@@ -564,25 +564,25 @@ static bool report_missing_value(struct sr_comparison *comparison, const struct 
                                  const struct jsc_node *writer, const struct sr_path *path)
 {
     bool is_list = strcmp(writer->keyword, "enum") == 0;
-    struct sr_text text = {0};
+    struct sti_string text = {0};
 
     for (size_t i = 0; i < writer->values.count && comparison->work.rc == STI_OK; i++) {
         const json_t *value = is_list ? json_array_get(writer->json, i) : writer->json;
 
         text.len = 0;
         sr_json_print(&comparison->work, &text, value, SR_JSON_VALUE);
-        if (text.bytes != NULL && find_member(comparison, &reader->values, text.bytes) == NULL) {
+        if (text.data != NULL && find_member(comparison, &reader->values, text.data) == NULL) {
             text.len = 0;
             sr_json_print(&comparison->work, &text, value, SR_JSON_AS_WRITTEN);
             sr_mismatch(comparison, path,
                         "%s allows the value %.60s, but the \"%s\" of %s lacks it; both need that "
                         "value",
-                        comparison->writer, text.bytes, reader->keyword, comparison->reader);
+                        comparison->writer, text.data, reader->keyword, comparison->reader);
             break;
         }
     }
 
-    free(text.bytes);
+    free(text.data);
     return false;
 }
 

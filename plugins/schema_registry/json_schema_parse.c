@@ -207,11 +207,11 @@ static struct jsc_members parse_names(struct object *object, const char *keyword
 /* @return the text of a value, equal for equal values; NULL after an error */
 static const char *value_text(struct sr_work *work, const json_t *json)
 {
-    struct sr_text text = {0};
+    struct sti_string text = {0};
 
     sr_json_print(work, &text, json, SR_JSON_VALUE);
-    const char *copy = sr_copy(work, text.bytes, text.len);
-    free(text.bytes);
+    const char *copy = sr_copy(work, text.data, text.len);
+    free(text.data);
     return copy;
 }
 
@@ -540,20 +540,20 @@ static void remove_equal_branches(struct sr_work *work, const json_t *array,
                                   struct jsc_nodes *branches)
 {
     json_t *seen = json_object();
-    struct sr_text text = {0};
+    struct sti_string text = {0};
     size_t count = 0;
 
     for (size_t i = 0; i < branches->count && work->rc == STI_OK; i++) {
         text.len = 0;
         sr_json_print(work, &text, json_array_get(array, i), SR_JSON_SORTED);
-        if (sr_table_get(work, seen, text.bytes) == NULL) {
-            sr_table_set(work, seen, text.bytes, branches->list[i]);
+        if (sr_table_get(work, seen, text.data) == NULL) {
+            sr_table_set(work, seen, text.data, branches->list[i]);
             branches->list[count++] = branches->list[i];
         }
     }
 
     branches->count = count;
-    free(text.bytes);
+    free(text.data);
     json_decref(seen);
 }
 
@@ -599,12 +599,12 @@ static void parse_contains(struct object *object)
 
     const char *min = sr_json_number(get(object, "minContains", is_number, "a number"));
     const char *max = sr_json_number(get(object, "maxContains", is_number, "a number"));
-    struct sr_text text = {0};
+    struct sti_string text = {0};
     sr_text_put(object->work, &text, min != NULL ? min : "1");
     sr_text_put(object->work, &text, " to ");
     sr_text_put(object->work, &text, max != NULL ? max : "any");
-    node->setting = sr_copy(object->work, text.bytes, text.len);
-    free(text.bytes);
+    node->setting = sr_copy(object->work, text.data, text.len);
+    free(text.data);
 }
 
 /* What is unevaluated depends on all other parts of the object, so they belong to its node. */
@@ -921,7 +921,7 @@ static int jsc_parse(const struct sr_input *input, struct sr_budget *budget, str
     struct parser parser = {
         .work = {.budget = budget, .err = err}, .resources = json_object(), .nodes = json_object()};
     struct sr_work *work = &parser.work;
-    struct sr_text text = {0};
+    struct sti_string text = {0};
     const char *base = "";
 
     uint64_t bytes_before = budget->bytes;
@@ -939,10 +939,10 @@ static int jsc_parse(const struct sr_input *input, struct sr_budget *budget, str
     check_ref_chains(&parser);
 
     sr_json_print(work, &text, json, input->normalize ? SR_JSON_SORTED : SR_JSON_AS_WRITTEN);
-    const char *stored = sr_copy(work, text.bytes, text.len);
+    const char *stored = sr_copy(work, text.data, text.len);
     struct jsc_schema *schema = sr_alloc(work, 1, sizeof *schema);
 
-    free(text.bytes);
+    free(text.data);
     json_decref(parser.resources);
     json_decref(parser.nodes);
     if (schema == NULL) {

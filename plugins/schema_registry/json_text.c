@@ -67,7 +67,7 @@ static size_t string_len(const char *at)
 
 /* Skip the comment at `at`, but keep its line breaks for the line numbers in errors.
  * @return its length */
-static size_t skip_comment(struct sr_work *work, const char *at, struct sr_text *out)
+static size_t skip_comment(struct sr_work *work, const char *at, struct sti_string *out)
 {
     size_t len = 2;
 
@@ -90,7 +90,7 @@ static size_t skip_comment(struct sr_work *work, const char *at, struct sr_text 
 
 /* Write the position of the number at `at` in its place. @return its length */
 static size_t replace_number(struct sr_work *work, const char *text, const char *at,
-                             struct sr_text *out)
+                             struct sti_string *out)
 {
     size_t len = number_len(at);
     if (len == 0) {
@@ -106,7 +106,7 @@ static size_t replace_number(struct sr_work *work, const char *text, const char 
 }
 
 /* Write the text that jansson will parse. */
-static void scan(struct sr_work *work, const char *text, bool comments, struct sr_text *out)
+static void scan(struct sr_work *work, const char *text, bool comments, struct sti_string *out)
 {
     int nesting = 0;
 
@@ -180,16 +180,16 @@ static int restore_numbers(const char *text, json_t *json)
 
 json_t *sr_json_load(struct sr_work *work, const struct sr_input *input, bool comments)
 {
-    struct sr_text scanned = {0};
+    struct sti_string scanned = {0};
     json_error_t error;
     json_t *json = NULL;
 
     sr_text_put(work, &scanned, "");
     scan(work, input->text, comments, &scanned);
     if (work->rc == STI_OK) {
-        json = json_loadb(scanned.bytes, scanned.len, JSON_DECODE_ANY | JSON_ALLOW_NUL, &error);
+        json = json_loadb(scanned.data, scanned.len, JSON_DECODE_ANY | JSON_ALLOW_NUL, &error);
     }
-    free(scanned.bytes);
+    free(scanned.data);
     if (work->rc != STI_OK) {
         return NULL;
     }
@@ -239,7 +239,7 @@ const char *sr_json_name(const json_t *json)
 /* ---- printing */
 
 /* Only what JSON requires is escaped, and with the spelling of Confluent's server. */
-static void quote(struct sr_work *work, struct sr_text *text, const char *bytes, size_t len)
+static void quote(struct sr_work *work, struct sti_string *text, const char *bytes, size_t len)
 {
     static const char special[] = "\"\\\b\f\n\r\t", letters[] = "\"\\bfnrt";
     size_t done = 0;
@@ -266,7 +266,7 @@ static void quote(struct sr_work *work, struct sr_text *text, const char *bytes,
     sr_text_put(work, text, "\"");
 }
 
-void sr_json_quote(struct sr_work *work, struct sr_text *text, const char *string)
+void sr_json_quote(struct sr_work *work, struct sti_string *text, const char *string)
 {
     quote(work, text, string, strlen(string));
 }
@@ -298,7 +298,7 @@ const char **sr_json_keys(struct sr_work *work, const json_t *object, enum sr_js
     return keys;
 }
 
-static void print_object(struct sr_work *work, struct sr_text *text, const json_t *object,
+static void print_object(struct sr_work *work, struct sti_string *text, const json_t *object,
                          enum sr_json_style style)
 {
     const char **keys = sr_json_keys(work, object, style);
@@ -314,7 +314,7 @@ static void print_object(struct sr_work *work, struct sr_text *text, const json_
     free(keys);
 }
 
-static void print_number(struct sr_work *work, struct sr_text *text, const char *number,
+static void print_number(struct sr_work *work, struct sti_string *text, const char *number,
                          enum sr_json_style style)
 {
     if (style != SR_JSON_VALUE) {
@@ -330,7 +330,7 @@ static void print_number(struct sr_work *work, struct sr_text *text, const char 
     sr_text_put(work, text, exponent);
 }
 
-void sr_json_print(struct sr_work *work, struct sr_text *text, const json_t *json,
+void sr_json_print(struct sr_work *work, struct sti_string *text, const json_t *json,
                    enum sr_json_style style)
 {
     if (!sr_charge(work, 1, 0)) {

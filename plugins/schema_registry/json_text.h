@@ -36,11 +36,11 @@ const char *sr_json_number(const json_t *json);
 const char *sr_json_name(const json_t *json);
 
 /* Append a value without white space. */
-void sr_json_print(struct sr_work *work, struct sr_text *text, const json_t *json,
+void sr_json_print(struct sr_work *work, struct sti_string *text, const json_t *json,
                    enum sr_json_style style);
 
 /* Append a string in quotes. */
-void sr_json_quote(struct sr_work *work, struct sr_text *text, const char *string);
+void sr_json_quote(struct sr_work *work, struct sti_string *text, const char *string);
 
 /* The keys of an object, in the order of the style, and then NULL.
  * @return an array for free(), or NULL after an error */

@@ -85,7 +85,7 @@ static int reload(void *self, const void *options, struct sti_err *err)
 static int create(const struct sti_host *host, const void *options, void **self,
                   struct sti_err *err)
 {
-    struct sr_registry *registry = *self = sr_zalloc(sizeof *registry);
+    struct sr_registry *registry = *self = sti_xcalloc(1, sizeof *registry);
 
     sr_registry_init(registry, host);
     registry->timeout_ms = (uint32_t)((const struct conf *)options)->timeout_ms;

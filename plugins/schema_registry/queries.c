@@ -21,7 +21,7 @@ enum sr_step sr_get_types(struct sr_request *request)
 
 /* ---- one schema ----------------------------------------------------------------------------- */
 
-static void version_write(struct sr_buffer *text, const struct sr_version *version)
+static void version_write(struct sti_string *text, const struct sr_version *version)
 {
     sr_buffer_string(text, "subject", version->subject->name);
     sr_buffer_number(text, "version", version->number);
@@ -39,7 +39,7 @@ void sr_reply_entry(struct sr_request *request, const struct sr_entry *entry,
         return;
     }
 
-    struct sr_buffer *reply = sr_reply(request, "{");
+    struct sti_string *reply = sr_reply(request, "{");
     if (version != NULL) {
         version_write(reply, version);
     }
@@ -197,7 +197,7 @@ enum sr_step sr_get_subjects(struct sr_request *request)
     const struct sr_index *subjects = &request->registry->state->subjects;
     struct selection selection = selection_of(request);
     const char *prefix = prefix_of(request);
-    struct sr_buffer *reply = sr_reply(request, "[");
+    struct sti_string *reply = sr_reply(request, "[");
 
     for (uint32_t i = 0; i < subjects->count && request->limit != 0; i++) {
         const struct sr_subject *subject = subjects->items[i];
@@ -217,7 +217,7 @@ enum sr_step sr_get_versions(struct sr_request *request)
         return SR_RESPOND;
     }
 
-    struct sr_buffer *reply = sr_reply(request, "[");
+    struct sti_string *reply = sr_reply(request, "[");
     for (uint32_t i = 0; i < subject->versions.count; i++) {
         const struct sr_version *version = subject->versions.items[i];
         if (is_selected(selection, version->deleted) && sr_list_takes(request)) {
@@ -233,7 +233,7 @@ enum sr_step sr_get_schemas(struct sr_request *request)
     struct selection selection = selection_of(request);
     const char *prefix = prefix_of(request);
     bool latest_only = sr_flag(request, "latestOnly");
-    struct sr_buffer *reply = sr_reply(request, "[");
+    struct sti_string *reply = sr_reply(request, "[");
 
     for (uint32_t i = 0; i < subjects->count && request->limit != 0; i++) {
         const struct sr_subject *subject = subjects->items[i];
@@ -278,7 +278,7 @@ enum sr_step sr_get_id_users(struct sr_request *request)
         return SR_RESPOND;
     }
 
-    struct sr_buffer *reply = sr_reply(request, "[");
+    struct sti_string *reply = sr_reply(request, "[");
     for (uint32_t at = sr_id_seek(state, request->id);
          (entry = sr_id_at(state, at, request->id)) != NULL; at++) {
         for (uint32_t i = 0; i < entry->versions.count; i++) {
@@ -322,7 +322,7 @@ enum sr_step sr_get_referrers(struct sr_request *request)
         return SR_RESPOND;
     }
 
-    struct sr_buffer *reply = sr_reply(request, "[");
+    struct sti_string *reply = sr_reply(request, "[");
     int32_t last_id = SR_UNSET;
     for (uint32_t i = 0; i < ids->count; i++) {
         const struct sr_entry *entry = ids->items[i];

@@ -77,7 +77,7 @@ const char *sr_subject_unqualified(const char *name)
 
 /* ---- writing -------------------------------------------------------------------------------- */
 
-void sr_buffer_entry(struct sr_buffer *text, const struct sr_entry *entry, bool serialized)
+void sr_buffer_entry(struct sti_string *text, const struct sr_entry *entry, bool serialized)
 {
     /* Clients take a missing type for Avro, and old ones do not know the field. */
     sr_buffer_string(text, "schemaType", entry->format == &sr_avro ? NULL : entry->type);
@@ -103,7 +103,7 @@ void sr_buffer_entry(struct sr_buffer *text, const struct sr_entry *entry, bool 
     }
 }
 
-void sr_buffer_setting(struct sr_buffer *text, enum sr_kind kind, const struct sr_setting *setting)
+void sr_buffer_setting(struct sti_string *text, enum sr_kind kind, const struct sr_setting *setting)
 {
     if (kind == SR_MODE) {
         sr_buffer_string(text, "mode", sr_mode_name(setting->value));
@@ -118,7 +118,7 @@ void sr_buffer_setting(struct sr_buffer *text, enum sr_kind kind, const struct s
 }
 
 /* @param number  of a version, or 0 */
-static void key_write(struct sr_buffer *key, const char *keytype, const char *subject,
+static void key_write(struct sti_string *key, const char *keytype, const char *subject,
                       int32_t number)
 {
     sr_buffer_put(key, "{");
@@ -154,7 +154,7 @@ void sr_record_version(struct sr_record *record, const char *subject, int32_t nu
                        const struct sr_version *old, const struct sr_entry *entry, bool deleted,
                        const char *owner)
 {
-    struct sr_buffer *value = &record->value;
+    struct sti_string *value = &record->value;
     record_begin(record, old == NULL ? NULL : old->key, "SCHEMA", subject, number);
 
     sr_buffer_put(value, "{");
@@ -176,7 +176,7 @@ void sr_record_setting(struct sr_record *record, const char *subject, enum sr_ki
                        const struct sr_setting *old, const struct sr_setting *setting,
                        const char *owner)
 {
-    struct sr_buffer *value = &record->value;
+    struct sti_string *value = &record->value;
     record_begin(record, old == NULL ? NULL : old->key, keytypes[kind], subject, 0);
     if (setting == NULL) {
         return;
@@ -240,7 +240,7 @@ static int unreadable(const struct reading *reading, const char *field)
 static char *foreign_key(const struct reading *reading, int32_t number)
 {
     const struct sti_record *record = reading->record;
-    struct sr_buffer ours = {0};
+    struct sti_string ours = {0};
 
     key_write(&ours, reading->keytype, reading->subject, number);
     bool is_same = ours.len == record->key_len && memcmp(ours.data, record->key, ours.len) == 0;
@@ -253,7 +253,7 @@ static char *foreign_key(const struct reading *reading, int32_t number)
 static char *unknown_members(json_t *value, const char *const *known)
 {
     static const char *const common[] = {"subject", "ts", "offset", OWNER_FIELD};
-    struct sr_buffer members = {0};
+    struct sti_string members = {0};
 
     for (void *at = json_object_iter(value); at != NULL; at = json_object_iter_next(value, at)) {
         const char *name = json_object_iter_key(at);
@@ -403,7 +403,7 @@ static int setting_apply(const struct reading *reading, enum sr_kind kind)
     struct sr_setting *setting = NULL;
 
     if (reading->value != NULL) {
-        setting = sr_zalloc(sizeof *setting);
+        setting = sti_xcalloc(1, sizeof *setting);
         int rc = readers[kind](reading, setting);
         if (rc != STI_OK) {
             free(setting);

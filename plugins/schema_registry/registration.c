@@ -281,7 +281,7 @@ enum sr_step sr_look_up(struct sr_request *request)
 static enum sr_step registered_reply(struct sr_request *request, const struct sr_entry *entry,
                                      int32_t number)
 {
-    struct sr_buffer *reply = sr_reply(request, "{");
+    struct sti_string *reply = sr_reply(request, "{");
     sr_buffer_number(reply, "id", entry->id);
     sr_buffer_number(reply, "version", number);
 
@@ -354,7 +354,7 @@ static enum sr_step version_append(struct sr_request *request, const struct sr_e
 
 static enum sr_step incompatible(struct sr_request *request, int level)
 {
-    struct sr_buffer reasons = {0};
+    struct sti_string reasons = {0};
 
     for (const char *at = request->outcome.messages.data; *at != '\0';) {
         size_t len = strcspn(at, "\n");
@@ -547,7 +547,7 @@ enum sr_step sr_register(struct sr_request *request)
 
 static enum sr_step verdict_reply(struct sr_request *request, const char *messages)
 {
-    struct sr_buffer *reply = sr_reply(request, "{\"is_compatible\":");
+    struct sti_string *reply = sr_reply(request, "{\"is_compatible\":");
     sr_buffer_put(reply, messages == NULL ? "true" : "false");
 
     if (sr_flag(request, "verbose")) {

@@ -84,7 +84,7 @@ struct sr_request {
 
     /* What a step leaves. */
     int status;
-    struct sr_buffer reply;
+    struct sti_string reply;
     struct sr_plan *plan;
     struct sr_record record;
     bool record_decides; /* once the record is stored, `reply` is the response */
@@ -259,7 +259,7 @@ void sr_api_end(struct sr_request *request);
 STI_PRINTF(3, 4)
 enum sr_step sr_reject(struct sr_request *request, enum sr_error error, const char *format, ...);
 /* Begin a successful reply. @return the text to add to */
-struct sr_buffer *sr_reply(struct sr_request *request, const char *beginning);
+struct sti_string *sr_reply(struct sr_request *request, const char *beginning);
 /* End it. @return SR_RESPOND */
 enum sr_step sr_reply_end(struct sr_request *request, const char *end);
 /* Should the next item of a list be in the reply? If so, a comma is added where one is needed. */

@@ -136,7 +136,7 @@ enum sr_step sr_put_config(struct sr_request *request)
 
     /* What the request does not name stays, also the fields of another registry. */
     struct sr_setting setting = stored != NULL ? *stored : *wanted;
-    struct sr_buffer *reply = sr_reply(request, "{");
+    struct sti_string *reply = sr_reply(request, "{");
     if (wanted->value != SR_UNSET) {
         setting.value = wanted->value;
         sr_buffer_string(reply, "compatibility", sr_level_name(wanted->value));

@@ -80,7 +80,7 @@ static struct sr_owner *charge(struct sr_state *state, const char *name, uint64_
     struct sr_owner *owner = sr_index_find(&state->owners, name, owner_order);
     if (owner == NULL) {
         size_t size = strlen(name) + 1;
-        owner = sr_zalloc(sizeof *owner + size);
+        owner = sti_xcalloc(1, sizeof *owner + size);
         memcpy(owner->name, name, size);
         sr_index_insert(&state->owners, sr_index_seek(&state->owners, name, owner_order), owner);
     }
@@ -113,7 +113,7 @@ uint64_t sr_owner_bytes(const struct sr_state *state, const char *name)
 struct sr_entry *sr_entry_new(const char *type, const char *text, size_t text_len,
                               const char *descriptor)
 {
-    struct sr_entry *entry = sr_zalloc(sizeof *entry);
+    struct sr_entry *entry = sti_xcalloc(1, sizeof *entry);
     entry->id = SR_UNSET;
     entry->type = sr_strdup(type);
     entry->text = sr_memdup(text, text_len);
@@ -132,7 +132,7 @@ struct sr_entry *sr_entry_new(const char *type, const char *text, size_t text_le
 void sr_entry_add_link(struct sr_entry *entry, const char *name, const char *subject,
                        int32_t version)
 {
-    entry->links = sr_realloc(entry->links, (entry->link_count + 1) * sizeof *entry->links);
+    entry->links = sti_xrealloc(entry->links, (entry->link_count + 1) * sizeof *entry->links);
     entry->links[entry->link_count++] = (struct sr_link){
         .name = sr_strdup(name), .subject = sr_strdup(subject), .version = version};
 }
@@ -301,7 +301,7 @@ void sr_deleted_put(struct sr_state *state, struct sr_deleted_id deleted)
     struct sr_deleted_id *slot = sr_index_find(slots, &deleted.id, slot_order);
 
     if (slot == NULL) {
-        slot = sr_zalloc(sizeof *slot);
+        slot = sti_xcalloc(1, sizeof *slot);
         sr_index_insert(slots, sr_index_seek(slots, &deleted.id, slot_order), slot);
     }
     *slot = deleted;
@@ -319,7 +319,7 @@ static struct sr_subject *subject_ensure(struct sr_state *state, const char *nam
     struct sr_subject *subject = sr_subject_find(state, name);
 
     if (subject == NULL) {
-        subject = sr_zalloc(sizeof *subject);
+        subject = sti_xcalloc(1, sizeof *subject);
         subject->name = sr_strdup(name);
         sr_index_insert(&state->subjects, sr_index_seek(&state->subjects, name, subject_order),
                         subject);
@@ -412,7 +412,7 @@ void sr_version_put(struct sr_state *state, const char *name, int32_t number, bo
         version_free(state, old);
     }
 
-    struct sr_version *version = sr_zalloc(sizeof *version);
+    struct sr_version *version = sti_xcalloc(1, sizeof *version);
     *version = (struct sr_version){.subject = subject,
                                    .entry = entry_intern(state, entry, owner),
                                    .number = number,
@@ -505,7 +505,7 @@ bool sr_normalize_of(struct sr_state *state, const char *subject)
 
 struct sr_state *sr_state_new(const struct sr_hash_key *key)
 {
-    struct sr_state *state = sr_zalloc(sizeof *state);
+    struct sr_state *state = sti_xcalloc(1, sizeof *state);
     state->key = *key;
     return state;
 }

@@ -180,7 +180,7 @@ int sr_state_apply(struct sr_state *state, const struct sti_record *record, stru
 
 /* A record to append. It is a tombstone if `value` is empty. */
 struct sr_record {
-    struct sr_buffer key, value;
+    struct sti_string key, value;
 };
 
 /* Each of these replaces the content of `record`. `old` is what the record replaces, or NULL. */
@@ -200,9 +200,10 @@ void sr_record_clear(struct sr_record *record);
 
 /* Add the members that records and responses share: schemaType, references, schema, and the unknown
  * fields. `serialized` asks for that form, if the entry has it. */
-void sr_buffer_entry(struct sr_buffer *text, const struct sr_entry *entry, bool serialized);
+void sr_buffer_entry(struct sti_string *text, const struct sr_entry *entry, bool serialized);
 /* Add the members of a CONFIG or MODE. */
-void sr_buffer_setting(struct sr_buffer *text, enum sr_kind kind, const struct sr_setting *setting);
+void sr_buffer_setting(struct sti_string *text, enum sr_kind kind,
+                       const struct sr_setting *setting);
 
 /* Names, in any case. @return SR_UNSET for NULL or an unknown one */
 int sr_level_parse(const char *name);

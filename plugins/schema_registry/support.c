@@ -10,27 +10,13 @@
  * makes sense has this many, since a schema is a single string in it. */
 enum { JSON_VALUES_MAX = 20000, EMPTY_DEPTH_MAX = 8 };
 
-void *sr_realloc(void *memory, size_t size)
-{
-    memory = realloc(memory, size == 0 ? 1 : size);
-    if (memory == NULL) {
-        abort();
-    }
-    return memory;
-}
-
-void *sr_zalloc(size_t size)
-{
-    return memset(sr_realloc(NULL, size), 0, size);
-}
-
 char *sr_memdup(const char *text, size_t len)
 {
     if (text == NULL) {
         return NULL;
     }
 
-    char *copy = memcpy(sr_realloc(NULL, len + 1), text, len);
+    char *copy = memcpy(sti_xmalloc(len + 1), text, len);
     copy[len] = '\0';
     return copy;
 }
@@ -61,46 +47,33 @@ bool sr_is_printable(const char *text)
 
 /* ---- texts ---------------------------------------------------------------------------------- */
 
-static void text_reserve(struct sr_buffer *text, size_t len)
+static void text_add(struct sti_string *text, const void *bytes, size_t len)
 {
-    if (text->len + len >= text->room) {
-        text->room = text->len + text->len / 2 + len + 256;
-        text->data = sr_realloc(text->data, text->room);
-    }
+    memcpy(sti_xcheck(sti_string_extend(text, len)), bytes, len);
 }
 
-static void text_add(struct sr_buffer *text, const void *bytes, size_t len)
-{
-    text_reserve(text, len);
-    memcpy(text->data + text->len, bytes, len);
-    text->len += len;
-    text->data[text->len] = '\0';
-}
-
-void sr_buffer_put(struct sr_buffer *text, const char *string)
+void sr_buffer_put(struct sti_string *text, const char *string)
 {
     text_add(text, string, strlen(string));
 }
 
-void sr_buffer_printf(struct sr_buffer *text, const char *format, ...)
+void sr_buffer_printf(struct sti_string *text, const char *format, ...)
 {
     va_list args;
     va_start(args, format);
     size_t len = (size_t)vsnprintf(NULL, 0, format, args);
     va_end(args);
 
-    text_reserve(text, len);
+    char *added = sti_xcheck(sti_string_extend(text, len));
     va_start(args, format);
-    (void)vsnprintf(text->data + text->len, len + 1, format, args);
+    (void)vsnprintf(added, len + 1, format, args);
     va_end(args);
-    text->len += len;
 }
 
-void sr_buffer_quote(struct sr_buffer *text, const char *bytes, size_t len)
+void sr_buffer_quote(struct sti_string *text, const char *bytes, size_t len)
 {
     const unsigned char *at = (const unsigned char *)bytes, *end = at + len, *plain = at;
 
-    text_reserve(text, len + len / 4);
     text_add(text, "\"", 1);
 
     while (at < end) {
@@ -123,14 +96,14 @@ void sr_buffer_quote(struct sr_buffer *text, const char *bytes, size_t len)
     text_add(text, "\"", 1);
 }
 
-void sr_buffer_comma(struct sr_buffer *text)
+void sr_buffer_comma(struct sti_string *text)
 {
     if (text->len > 0 && text->data[text->len - 1] != '[' && text->data[text->len - 1] != '{') {
         text_add(text, ",", 1);
     }
 }
 
-void sr_buffer_string(struct sr_buffer *text, const char *name, const char *value)
+void sr_buffer_string(struct sti_string *text, const char *name, const char *value)
 {
     if (value != NULL) {
         sr_buffer_comma(text);
@@ -140,13 +113,13 @@ void sr_buffer_string(struct sr_buffer *text, const char *name, const char *valu
     }
 }
 
-void sr_buffer_number(struct sr_buffer *text, const char *name, int64_t value)
+void sr_buffer_number(struct sti_string *text, const char *name, int64_t value)
 {
     sr_buffer_comma(text);
     sr_buffer_printf(text, "\"%s\":%" PRId64, name, value);
 }
 
-void sr_buffer_members(struct sr_buffer *text, const char *members)
+void sr_buffer_members(struct sti_string *text, const char *members)
 {
     if (members != NULL) {
         sr_buffer_comma(text);
@@ -154,10 +127,10 @@ void sr_buffer_members(struct sr_buffer *text, const char *members)
     }
 }
 
-void sr_buffer_clear(struct sr_buffer *text)
+void sr_buffer_clear(struct sti_string *text)
 {
     free(text->data);
-    *text = (struct sr_buffer){0};
+    *text = (struct sti_string){0};
 }
 
 /* ---- indexes -------------------------------------------------------------------------------- */
@@ -190,7 +163,7 @@ void sr_index_insert(struct sr_index *index, uint32_t position, void *item)
 {
     if (index->count == index->room) {
         index->room += index->room / 2 + 1;
-        index->items = sr_realloc(index->items, index->room * sizeof(void *));
+        index->items = sti_xrealloc(index->items, index->room * sizeof(void *));
     }
 
     memmove(index->items + position + 1, index->items + position,

@@ -1,16 +1,14 @@
-/* support.h -- helpers: a string buffer, a sorted index, a keyed hash, and JSON parsing with
- * limits. The plugin builds from the SDK alone, so it cannot use lib/base. Nothing here locks. */
+/* support.h -- helpers: writing JSON, a sorted index, a keyed hash, and JSON parsing with
+ * limits. Nothing here locks. */
 #ifndef SCHEMA_REGISTRY_SUPPORT_H
 #define SCHEMA_REGISTRY_SUPPORT_H
 
 #include <jansson.h>
 #include <stdlib.h>
 
+#include "streamit/alloc.h"
 #include "streamit/plugin.h"
 
-/* These abort if memory is exhausted, as in the rest of the node. Each size has a limit. */
-void *sr_zalloc(size_t size);
-void *sr_realloc(void *memory, size_t size);
 /* A copy with a terminating zero. NULL gives NULL. */
 char *sr_memdup(const char *text, size_t len);
 char *sr_strdup(const char *text);
@@ -22,25 +20,20 @@ bool sr_is_printable(const char *text);
 
 /* ---- texts */
 
-/* A text that grows. It starts zeroed, and has a terminating zero once it is not empty. */
-struct sr_buffer {
-    char *data;
-    size_t len, room;
-};
-
-void sr_buffer_put(struct sr_buffer *text, const char *string);
-STI_PRINTF(2, 3) void sr_buffer_printf(struct sr_buffer *text, const char *format, ...);
+/* These append to a string, and abort if memory is exhausted. Each size has a limit. */
+void sr_buffer_put(struct sti_string *text, const char *string);
+STI_PRINTF(2, 3) void sr_buffer_printf(struct sti_string *text, const char *format, ...);
 /* Add a JSON string with its quotes. Bytes that are not UTF-8 become U+FFFD. */
-void sr_buffer_quote(struct sr_buffer *text, const char *bytes, size_t len);
+void sr_buffer_quote(struct sti_string *text, const char *bytes, size_t len);
 /* Add a comma, unless an array or object has just begun. */
-void sr_buffer_comma(struct sr_buffer *text);
+void sr_buffer_comma(struct sti_string *text);
 /* Add a member to an open JSON object. `sr_buffer_string` adds nothing for NULL. */
-void sr_buffer_string(struct sr_buffer *text, const char *name, const char *value);
-void sr_buffer_number(struct sr_buffer *text, const char *name, int64_t value);
+void sr_buffer_string(struct sti_string *text, const char *name, const char *value);
+void sr_buffer_number(struct sti_string *text, const char *name, int64_t value);
 /* Add members that are JSON already, or nothing for NULL. */
-void sr_buffer_members(struct sr_buffer *text, const char *members);
+void sr_buffer_members(struct sti_string *text, const char *members);
 /* Free the memory. The text is empty afterwards. */
-void sr_buffer_clear(struct sr_buffer *text);
+void sr_buffer_clear(struct sti_string *text);
 
 /* ---- indexes */
 

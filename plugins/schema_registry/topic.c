@@ -131,7 +131,7 @@ static void loss_report(struct sr_registry *registry)
     registry->topic.reports_loss = is_lost;
 }
 
-static bool text_is(const struct sr_buffer *text, const uint8_t *data, uint32_t len)
+static bool text_is(const struct sti_string *text, const uint8_t *data, uint32_t len)
 {
     return text->len == len && (len == 0 || memcmp(text->data, data, len) == 0);
 }

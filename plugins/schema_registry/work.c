@@ -117,28 +117,19 @@ void sr_arena_free(struct sr_arena *arena)
     arena->bytes = 0;
 }
 
-void sr_text_add(struct sr_work *work, struct sr_text *text, const char *bytes, size_t len)
+void sr_text_add(struct sr_work *work, struct sti_string *text, const char *bytes, size_t len)
 {
     if (!sr_charge(work, 0, len)) {
         return;
     }
 
-    if (text->capacity - text->len <= len) {
-        size_t capacity = 2 * (text->len + len) + 64;
-        char *grown = realloc(text->bytes, capacity);
-        if (!sr_allocated(work, grown)) {
-            return;
-        }
-        text->bytes = grown;
-        text->capacity = capacity;
+    char *added = sti_string_extend(text, len);
+    if (sr_allocated(work, added)) {
+        memcpy(added, bytes, len);
     }
-
-    memcpy(text->bytes + text->len, bytes, len);
-    text->len += len;
-    text->bytes[text->len] = '\0';
 }
 
-void sr_text_put(struct sr_work *work, struct sr_text *text, const char *string)
+void sr_text_put(struct sr_work *work, struct sti_string *text, const char *string)
 {
     sr_text_add(work, text, string, strlen(string));
 }

@@ -11,6 +11,7 @@
 #include <jansson.h>
 
 #include "format.h"
+#include "streamit/alloc.h"
 
 struct sr_arena {
     struct sr_chunk *last;
@@ -22,12 +23,6 @@ struct sr_work {
     struct sti_err *err;
     int rc;
     struct sr_arena arena;
-};
-
-/* Text that grows. Zero it before the first use, and free `bytes`. */
-struct sr_text {
-    char *bytes; /* ends with a zero; NULL until something is added */
-    size_t len, capacity;
 };
 
 /* The way from the root of a schema to one of its parts, for messages. The steps are on the stack
@@ -61,8 +56,8 @@ char *sr_copy(struct sr_work *work, const char *bytes, size_t len);
 void sr_arena_free(struct sr_arena *arena);
 
 /* Append to a text. After an error, these do nothing. */
-void sr_text_add(struct sr_work *work, struct sr_text *text, const char *bytes, size_t len);
-void sr_text_put(struct sr_work *work, struct sr_text *text, const char *string);
+void sr_text_add(struct sr_work *work, struct sti_string *text, const char *bytes, size_t len);
+void sr_text_put(struct sr_work *work, struct sti_string *text, const char *string);
 
 /* Look a key up in any JSON object, or in NULL, and charge for that. @return borrowed, or NULL */
 json_t *sr_lookup(struct sr_work *work, const json_t *object, const char *key);

@@ -26,7 +26,7 @@ struct sr_parsed {
 static void *grown(void *items, uint32_t count, size_t item_size)
 {
     bool is_full = (count & (count - 1)) == 0;
-    return is_full ? sr_realloc(items, (count == 0 ? 1 : 2 * (size_t)count) * item_size) : items;
+    return is_full ? sti_xrealloc(items, (count == 0 ? 1 : 2 * (size_t)count) * item_size) : items;
 }
 
 static uint32_t node_add(struct sr_plan *plan, struct sr_entry *entry, uint32_t depth)
@@ -45,7 +45,7 @@ static uint32_t node_add(struct sr_plan *plan, struct sr_entry *entry, uint32_t 
     struct sr_node node = {.entry = entry, .digest = entry->hash};
     node.is_broken = entry->link_count + depth > SR_REFERENCES_MAX;
     if (entry->link_count > 0 && !node.is_broken) {
-        node.targets = sr_zalloc(entry->link_count * sizeof *node.targets);
+        node.targets = sti_xcalloc(1, entry->link_count * sizeof *node.targets);
     }
 
     for (uint32_t i = 0; i < entry->link_count && !node.is_broken; i++) {
@@ -71,7 +71,7 @@ static void fingerprint_add(struct sr_plan *plan, uint64_t number)
 struct sr_plan *sr_plan_new(struct sr_state *state, uint64_t serial, struct sr_entry *schema,
                             bool stored, bool normalize, int level)
 {
-    struct sr_plan *plan = sr_zalloc(sizeof *plan);
+    struct sr_plan *plan = sti_xcalloc(1, sizeof *plan);
     *plan = (struct sr_plan){
         .state = state, .serial = serial, .stored = stored, .normalize = normalize, .level = level};
 
@@ -334,7 +334,7 @@ static int node_get(struct parsing *parsing, uint32_t index, uint32_t depth, str
     if (parsed != NULL) {
         parsed_acquire(worker, parsed);
     } else {
-        parsed = sr_zalloc(sizeof *parsed);
+        parsed = sti_xcalloc(1, sizeof *parsed);
         *parsed = (struct sr_parsed){.digest = digest, .bytes = 2 * sizeof *parsed, .users = 1};
 
         /* Only a verdict on the text is kept. Other errors may be gone the next time. */

@@ -57,7 +57,7 @@ struct sr_outcome {
     char *text, *descriptor, *serialized; /* of the parsed schema */
     bool is_same;                         /* as this target; nothing else was checked then */
     int32_t same_label;
-    struct sr_buffer messages; /* why it is incompatible; each ends with a newline */
+    struct sti_string messages; /* why it is incompatible; each ends with a newline */
     uint32_t message_count;
 };
 

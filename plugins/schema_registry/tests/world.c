@@ -45,7 +45,7 @@ static int plain_parse(const struct sr_input *input, struct sr_budget *budget,
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "it begins with !");
     }
 
-    struct plain_schema *schema = sr_zalloc(sizeof *schema + input->text_len + 2);
+    struct plain_schema *schema = sti_xcalloc(1, sizeof *schema + input->text_len + 2);
     schema->text[0] = '#';
     memcpy(schema->text + 1, input->text, input->text_len);
     schema->base = (struct sr_schema){.format = &sr_protobuf,
@@ -117,7 +117,7 @@ static int64_t log_append(struct world_record *record)
         return -1;
     }
 
-    world.log = sr_realloc(world.log, (world.count + 1) * sizeof *world.log);
+    world.log = sti_xrealloc(world.log, (world.count + 1) * sizeof *world.log);
     record->offset = world.end++;
     world.log[world.count++] = *record;
     *record = (struct world_record){0};
@@ -209,7 +209,7 @@ static void client_wake(struct sti_gateway_client *client)
 static void publish_end(struct sti_gateway_client *client, int status)
 {
     if (client->publishing == SENT && status == STI_E_TIMED_OUT) {
-        struct world_late *late = sr_zalloc(sizeof *late);
+        struct world_late *late = sti_xcalloc(1, sizeof *late);
         *late = (struct world_late){.next = world.late, .record = client->record};
         client->record = (struct world_record){0};
         world.late = late;
@@ -361,7 +361,7 @@ static int gateway_open(void *self, const struct sti_gateway_plugin *description
     struct world_node *node = self;
     (void)description, (void)err;
 
-    *out = node->client = sr_zalloc(sizeof **out);
+    *out = node->client = sti_xcalloc(1, sizeof **out);
     node->client->callbacks = callbacks;
     node->client->user = user;
     node->client->node = node;
@@ -786,7 +786,7 @@ static void target_split(struct world_call *call)
 struct world_call *world_call(int node, const char *method, const char *target, const char *body,
                               size_t body_len)
 {
-    struct world_call *call = sr_zalloc(sizeof *call);
+    struct world_call *call = sti_xcalloc(1, sizeof *call);
     call->target = sr_strdup(target);
     call->body = sr_memdup(body, body_len);
     call->http = (struct sti_http_request){.struct_size = sizeof call->http,

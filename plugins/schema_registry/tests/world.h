@@ -27,7 +27,7 @@ struct world_call {
     const char *segments[WORLD_SEGMENTS + 1];
     struct sti_http_field parameters[WORLD_PARAMETERS];
     int holds, status; /* status 0: no response yet */
-    struct sr_buffer reply;
+    struct sti_string reply;
 };
 
 struct world_node {
