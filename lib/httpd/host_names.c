@@ -90,14 +90,8 @@ static bool is_private(const char *name)
            matches(name, "*.svc") || matches(name, "*.home.arpa");
 }
 
-bool httpd_names_accept(const struct httpd_names *names, const char *host, bool remote_program)
+bool httpd_names_know(const struct httpd_names *names, const char *host)
 {
-    /* DNS rebinding needs a browser, so by default a scraper may use any name. */
-    bool lenient = !names->loopback && names->more.count == 0;
-    if (lenient && remote_program) {
-        return true;
-    }
-
     char name[HTTPD_NAME_SIZE];
     if (host == NULL || !name_of(host, name)) {
         return false;
@@ -113,8 +107,32 @@ bool httpd_names_accept(const struct httpd_names *names, const char *host, bool 
     if (is_ip_address(name) || matches(name, "localhost") || matches(name, "*.localhost")) {
         return true;
     }
-    if (strcasecmp(name, names->machine) == 0 || strcasecmp(name, names->address) == 0) {
+    return strcasecmp(name, names->machine) == 0 || strcasecmp(name, names->address) == 0;
+}
+
+bool httpd_names_accept(const struct httpd_names *names, const char *host, bool remote_program)
+{
+    char name[HTTPD_NAME_SIZE];
+
+    /* DNS rebinding needs a browser, so by default a scraper may use any name. */
+    bool lenient = !names->loopback && names->more.count == 0;
+    if ((lenient && remote_program) || httpd_names_know(names, host)) {
         return true;
     }
-    return lenient && is_private(name);
+    return lenient && host != NULL && name_of(host, name) && is_private(name);
+}
+
+bool httpd_host_is_loopback(const char *host)
+{
+    char name[HTTPD_NAME_SIZE];
+    struct in_addr in;
+
+    /* A resolver may ask the DNS for a name with a final dot. */
+    if (host == NULL || !name_of(host, name) || host[strlen(name)] == '.') {
+        return false;
+    }
+    if (matches(name, "localhost") || strcmp(name, "[::1]") == 0) {
+        return true;
+    }
+    return inet_pton(AF_INET, name, &in) == 1 && ntohl(in.s_addr) >> 24 == IN_LOOPBACKNET;
 }

@@ -32,8 +32,15 @@ bool httpd_is_loopback(const struct sockaddr *address);
  * final dot cannot. */
 bool httpd_name_is_valid(const char *pattern);
 
+/* True if a Host header, which may be NULL, names a loopback address. */
+bool httpd_host_is_loopback(const char *host);
+
+/* True if a port on 127.0.0.1 would accept this Host header, which may be NULL. The result does not
+ * depend on recognizing a browser. */
+bool httpd_names_know(const struct httpd_names *names, const char *host);
+
 /* True if an anonymous request may be answered.
- * @param host            its Host header; NULL if it has none, or several
+ * @param host            its Host header; NULL if it has none
  * @param remote_program  it comes from another machine, and has no header of a browser */
 bool httpd_names_accept(const struct httpd_names *names, const char *host, bool remote_program);
 

@@ -304,3 +304,22 @@ void httpd_stop(struct httpd *server)
     }
     httpd_connections_fini(&server->connections);
 }
+
+static enum MHD_Result on_header(void *head, enum MHD_ValueKind kind, const char *name,
+                                 const char *value)
+{
+    (void)kind;
+    httpd_head_add(head, name, value == NULL ? "" : value);
+    return MHD_YES;
+}
+
+void httpd_head_read(struct MHD_Connection *connection, const char *method, struct httpd_head *head)
+{
+    const struct sockaddr *from =
+        MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CLIENT_ADDRESS)->client_addr;
+
+    *head =
+        (struct httpd_head){.is_read = strcmp(method, "GET") == 0 || strcmp(method, "HEAD") == 0,
+                            .is_local = httpd_is_loopback(from)};
+    (void)MHD_get_connection_values(connection, MHD_HEADER_KIND, on_header, head);
+}

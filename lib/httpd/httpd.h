@@ -13,6 +13,7 @@
 #include <microhttpd.h>
 
 #include "connections.h"
+#include "head.h"
 #include "host_names.h"
 
 enum {
@@ -83,6 +84,9 @@ void httpd_send_last(struct MHD_Connection *connection, const char *text, size_t
 
 /* The server's own state of a connection. It is NULL if memory has run out. */
 struct httpd_connection *httpd_connection_of(struct MHD_Connection *connection);
+/* Read the head of a request. Its strings are valid until the request is completed. */
+void httpd_head_read(struct MHD_Connection *connection, const char *method,
+                     struct httpd_head *head);
 /* The value of the first header with this name, or NULL. */
 const char *httpd_header(struct MHD_Connection *connection, const char *name);
 

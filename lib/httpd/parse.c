@@ -152,6 +152,7 @@ const char *httpd_parse_authorization(char *header, struct sti_gateway_login *lo
     }
 
     if (is_bearer) {
+        rest[len] = '\0';
         login->secret = rest;
         login->secret_len = (uint32_t)len;
         return len == 0 ? "the header Authorization has no token" : NULL;
@@ -168,6 +169,7 @@ const char *httpd_parse_authorization(char *header, struct sti_gateway_login *lo
     }
 
     *colon = '\0';
+    rest[len] = '\0';
     login->user = rest;
     login->secret = colon + 1;
     login->secret_len = (uint32_t)(rest + len - (colon + 1));

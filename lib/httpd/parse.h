@@ -13,7 +13,7 @@
 const char *httpd_parse_target(const char *target, struct sti_http_request *request, void **memory);
 
 /* Set the user and secret of a login from an Authorization header: Basic (RFC 7617) or Bearer
- * (RFC 6750). They point into `header`, which is overwritten.
+ * (RFC 6750). They point into `header`, which is overwritten, and a zero follows each.
  * @return NULL, or why the header is not valid */
 const char *httpd_parse_authorization(char *header, struct sti_gateway_login *login);
 

@@ -3,21 +3,19 @@
  */
 #include "console_http.h"
 
-#include <arpa/inet.h>
-#include <netinet/in.h>
 #include <stdlib.h>
 #include <string.h>
-#include <strings.h>
 
 #include "lib/base/xalloc.h"
 #include "lib/httpd/httpd.h"
+#include "lib/httpd/login.h"
 #include "pages.h"
 
 struct prom_query {
     struct console_query console; /* first */
     struct MHD_Connection *connection;
     const struct httpd_connection *client;
-    char *user, *password; /* allocated by libmicrohttpd */
+    struct httpd_login login;
     char peer[HTTPD_PEER_SIZE];
 };
 
@@ -25,56 +23,34 @@ struct prom_query {
 
 bool prom_is_local(const struct sockaddr *from, const char *host, bool forwarded)
 {
-    if (!httpd_is_loopback(from) || host == NULL || forwarded) {
-        return false;
-    }
-
-    /* Drop the port. A name that is malformed or too long stays empty, and matches nothing. */
-    char name[64] = "";
-    size_t len = host[0] == '[' ? strcspn(host, "]") + 1 : strcspn(host, ":");
-    if (len < sizeof name && len <= strlen(host)) {
-        memcpy(name, host, len);
-    }
-
-    if (strcasecmp(name, "localhost") == 0 || strcmp(name, "[::1]") == 0) {
-        return true;
-    }
-
-    struct in_addr in;
-    return inet_pton(AF_INET, name, &in) == 1 && ntohl(in.s_addr) >> 24 == IN_LOOPBACKNET;
+    return httpd_is_loopback(from) && !forwarded && httpd_host_is_loopback(host);
 }
 
-static void credentials_fill(struct prom_query *q, const char *url)
+static void credentials_fill(struct prom_query *q, const struct httpd_head *head, const char *url)
 {
-    static const char scheme[] = "Bearer ";
-    const char *header = httpd_header(q->connection, MHD_HTTP_HEADER_AUTHORIZATION);
+    const struct sti_gateway_login *login = &q->login.from;
     struct sti_credentials *from = &q->console.from;
 
-    /* An Authorization header that is not understood must not pass as an anonymous request. */
     *from = (struct sti_credentials){.struct_size = sizeof *from,
-                                     .mechanism = header == NULL ? "none" : "unknown",
+                                     .mechanism = "none",
                                      .identity = "",
                                      .peer = q->peer,
-                                     .target = url};
+                                     .target = url,
+                                     .encrypted = httpd_connection_tls(q->client) != NULL};
 
-    const struct tls_session *tls = httpd_connection_tls(q->client);
-    from->encrypted = tls != NULL;
-
-    q->user = MHD_basic_auth_get_username_password(q->connection, &q->password);
-    if (q->user != NULL && q->password != NULL) {
-        from->mechanism = "plain";
-        from->identity = q->user;
-        from->secret = q->password;
-        from->secret_len = (uint32_t)strlen(q->password);
-    } else if (header != NULL && strncasecmp(header, scheme, sizeof scheme - 1) == 0) {
-        from->mechanism = "bearer";
-        from->secret = header + sizeof scheme - 1;
-        from->secret_len = (uint32_t)strlen(header + sizeof scheme - 1);
-    } else if (header == NULL && tls != NULL && tls_name(tls) != NULL) {
+    /* An auth plugin refuses "unknown". Without one, the header may be meant for a proxy. */
+    if (httpd_login_init(&q->login, q->client, head) != NULL) {
+        from->mechanism = "unknown";
+    } else if (login->secret != NULL) {
+        from->mechanism = login->user != NULL ? "plain" : "bearer";
+        from->identity = login->user != NULL ? login->user : "";
+        from->secret = login->secret;
+        from->secret_len = login->secret_len;
+    } else if (login->certificate != NULL) {
         from->mechanism = "x509";
-        from->identity = tls_name(tls);
-        from->secret = tls_subject(tls);
-        from->secret_len = (uint32_t)strlen(tls_subject(tls));
+        from->identity = login->certificate;
+        from->secret = login->subject;
+        from->secret_len = (uint32_t)strlen(login->subject);
     }
 }
 
@@ -110,19 +86,16 @@ struct prom_query *prom_query_start(struct console *console, struct MHD_Connecti
 
     const struct sockaddr *from =
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CLIENT_ADDRESS)->client_addr;
-    bool forwarded = httpd_header(connection, "X-Forwarded-For") != NULL ||
-                     httpd_header(connection, "Forwarded") != NULL;
+    const struct httpd_head *head = caller->head;
     q->connection = connection;
     q->client = httpd_connection_of(connection);
     httpd_peer_format(from, q->peer);
-    credentials_fill(q, url);
+    credentials_fill(q, head, url);
 
     /* For a private page, the console only checks the permission. */
     q->console.what = prom_page_is_private(url) ? "access" : strrchr(url, '/') + 1;
     q->console.args = json_object();
-    q->console.local =
-        caller->as_local ||
-        prom_is_local(from, httpd_header(connection, MHD_HTTP_HEADER_HOST), forwarded);
+    q->console.local = caller->as_local || prom_is_local(from, head->host, head->forwarded != NULL);
     q->console.foreign = caller->foreign;
     q->console.may_act = caller->may_act;
     q->console.data = caller->body;
@@ -230,8 +203,7 @@ struct MHD_Response *prom_query_response(struct prom_query *query, unsigned *sta
         *status = MHD_HTTP_SEE_OTHER;
         (void)MHD_add_response_header(response, MHD_HTTP_HEADER_LOCATION, "../");
     } else if ((is_login || strcmp(q->what, "access") == 0) && q->login) {
-        (void)MHD_add_response_header(response, MHD_HTTP_HEADER_WWW_AUTHENTICATE,
-                                      "Basic realm=\"StreamIt\", charset=\"UTF-8\"");
+        (void)MHD_add_response_header(response, MHD_HTTP_HEADER_WWW_AUTHENTICATE, HTTPD_CHALLENGE);
     }
 
     return response;
@@ -243,8 +215,7 @@ void prom_query_free(struct prom_query *q)
         return;
     }
 
-    MHD_free(q->user);
-    MHD_free(q->password);
+    httpd_login_fini(&q->login);
     free(q->console.body);
     free(q);
 }

@@ -9,12 +9,14 @@
 #include <microhttpd.h>
 
 #include "lib/console/console.h"
+#include "lib/httpd/head.h"
 #include "lib/limits/resource_pool.h"
 
 struct prom_query;
 
 /* What the server has found out about a request. */
 struct prom_caller {
+    const struct httpd_head *head;
     bool foreign, may_act; /* as in struct console_query */
     bool as_local;         /* treat the client as if it were on this machine */
     const uint8_t *body;   /* borrowed until the query has ended */

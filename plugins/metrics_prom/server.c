@@ -3,13 +3,13 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <strings.h>
 #include <sys/param.h>
 
 #include "console_http.h"
 #include "lib/base/buffer.h"
 #include "lib/base/xalloc.h"
 #include "lib/httpd/httpd.h"
+#include "lib/httpd/web_pages.h"
 #include "pages.h"
 #include "renderer.h"
 
@@ -225,11 +225,6 @@ static enum MHD_Result serve_query(struct prom_server *server, struct MHD_Connec
     return send_response(server, connection, status, response);
 }
 
-static bool is_read(const char *method)
-{
-    return strcmp(method, "GET") == 0 || strcmp(method, "HEAD") == 0;
-}
-
 /* True if the path belongs to the data of the console. */
 static bool is_query(const char *url)
 {
@@ -237,8 +232,8 @@ static bool is_query(const char *url)
     return strncmp(url, prefix, sizeof prefix - 1) == 0;
 }
 
-/* True if the request needs the broker: for data of the console, or to authorize a private page. */
-static bool needs_broker(const struct prom_server *server, const char *method, const char *url)
+/* True if a GET needs the broker: for data of the console, or to authorize a private page. */
+static bool needs_broker(const struct prom_server *server, const char *url)
 {
     unsigned needs = 0;
     if (is_query(url)) {
@@ -246,87 +241,15 @@ static bool needs_broker(const struct prom_server *server, const char *method, c
     } else if (prom_page_is_private(url)) {
         needs = PROM_UNAUTHORIZED;
     }
-    return (server->flags & needs) != 0 && is_read(method);
-}
-
-/* What the headers of a request tell about its sender. */
-struct sender {
-    const char *host;
-    unsigned host_count;
-    bool browser;
-};
-
-static enum MHD_Result on_header(void *arg, enum MHD_ValueKind kind, const char *key,
-                                 const char *value)
-{
-    struct sender *sender = arg;
-    (void)kind;
-
-    if (strcasecmp(key, MHD_HTTP_HEADER_HOST) == 0) {
-        /* Several Host headers are ambiguous, and count as none. */
-        sender->host_count++;
-        sender->host = sender->host_count == 1 ? value : NULL;
-    }
-
-    bool is_agent = strcasecmp(key, MHD_HTTP_HEADER_USER_AGENT) == 0 && value != NULL;
-    bool names_browser = is_agent && strncmp(value, "Mozilla/", strlen("Mozilla/")) == 0;
-    if (names_browser || strcasecmp(key, MHD_HTTP_HEADER_ACCEPT_LANGUAGE) == 0 ||
-        strcasecmp(key, MHD_HTTP_HEADER_REFERER) == 0) {
-        sender->browser = true;
-    }
-    return MHD_YES;
-}
-
-/* True if the request may come from a foreign web page. With TLS, the browser has checked the name
- * against the node's certificate. */
-static bool is_foreign(const struct prom_server *server, struct MHD_Connection *connection)
-{
-    struct sender sender = {0};
-    const struct sockaddr *from =
-        MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CLIENT_ADDRESS)->client_addr;
-
-    (void)MHD_get_connection_values(connection, MHD_HEADER_KIND, on_header, &sender);
-    if (server->http.conf.tls != NULL) {
-        return false;
-    }
-
-    bool remote_program = !sender.browser && !httpd_is_loopback(from);
-    return !httpd_names_accept(&server->http.names, sender.host, remote_program);
-}
-
-/* True if the option remote_records applies to a request. Records need one of the names that a port
- * on 127.0.0.1 accepts, so their protection does not depend on recognizing a browser. */
-static bool counts_as_local(const struct prom_server *server, struct MHD_Connection *connection)
-{
-    struct sender sender = {0};
-    struct httpd_names strict = server->http.names;
-    strict.loopback = true;
-    (void)MHD_get_connection_values(connection, MHD_HEADER_KIND, on_header, &sender);
-    return server->remote_records && httpd_names_accept(&strict, sender.host, false);
+    return (server->flags & needs) != 0;
 }
 
 /* True if a page of another origin makes the browser ask for data. That page cannot read the
- * response, but it can measure its time. Another port of this host ("same-site") is another origin
- * too. A link may lead to everything but a query. */
-static bool is_cross_site(struct MHD_Connection *connection, const char *url)
+ * response, but it can measure its time. A link may lead to everything but a query. */
+static bool is_cross_site(const struct httpd_head *head, const char *url)
 {
-    const char *site = httpd_header(connection, "Sec-Fetch-Site");
-    const char *mode = httpd_header(connection, "Sec-Fetch-Mode");
-
-    /* Programs do not send the header. "none" means that the user has entered the address. */
-    if (site == NULL || strcmp(site, "same-origin") == 0 || strcmp(site, "none") == 0) {
-        return false;
-    }
-
-    bool link = mode != NULL && strcmp(mode, "navigate") == 0;
-    return is_query(url) || (prom_page_is_private(url) && !link);
-}
-
-static bool has_body(struct MHD_Connection *connection)
-{
-    const char *len = httpd_header(connection, MHD_HTTP_HEADER_CONTENT_LENGTH);
-    return (len != NULL && strcmp(len, "0") != 0) ||
-           httpd_header(connection, MHD_HTTP_HEADER_TRANSFER_ENCODING) != NULL;
+    return httpd_is_cross_origin(head) &&
+           (is_query(url) || (prom_page_is_private(url) && !httpd_is_navigation(head)));
 }
 
 /* @return the name of the console's query that a POST asks for; "" for other requests */
@@ -337,50 +260,9 @@ static const char *posted_query(const struct prom_server *server, const char *me
     return is_post && is_query(url) ? strrchr(url, '/') + 1 : "";
 }
 
-/* Check that a browser's request comes from the console's own page. A program sends neither Origin
- * nor Sec-Fetch-Site, and passes. Each of the three headers may be NULL.
- * @return NULL, or the reason for the refusal */
-static const char *origin_refusal(const struct httpd_names *names, const char *host,
-                                  const char *origin, const char *fetch_site)
-{
-    static const char other_page[] =
-        "only the console's own page can make changes. A reverse proxy must pass on the headers "
-        "Host, with its port, and Sec-Fetch-Site";
-
-    if (fetch_site != NULL && strcmp(fetch_site, "same-origin") != 0) {
-        return other_page;
-    }
-    if (origin == NULL) {
-        return NULL;
-    }
-
-    const char *authority = strstr(origin, "://");
-    if (authority == NULL) {
-        return other_page;
-    }
-    authority += strlen("://");
-
-    /* Browsers send Sec-Fetch-Site only to HTTPS and to their own machine. It takes precedence,
-     * because a proxy may have changed Host. */
-    if (fetch_site == NULL && (host == NULL || strcasecmp(authority, host) != 0)) {
-        return other_page;
-    }
-
-    /* After DNS rebinding, a foreign page is of the same origin. A login is no proof against that,
-     * because a proxy may add it. With HTTPS, the browser has checked the name. */
-    struct httpd_names strict = *names;
-    strict.loopback = true;
-    bool is_https = strncmp(origin, "https:", strlen("https:")) == 0;
-    if (!is_https && !httpd_names_accept(&strict, authority, false)) {
-        return "without HTTPS, the console makes no changes under this host name: use localhost or "
-               "an IP address, or add the name to plugins.metrics_prom.host_names";
-    }
-    return NULL;
-}
-
 /* @return NULL if the headers of a request allow an action, or else the reason */
 static const char *action_refusal(const struct prom_server *server,
-                                  struct MHD_Connection *connection)
+                                  struct MHD_Connection *connection, const struct httpd_head *head)
 {
     if (!server->actions) {
         return "the console of this node is read-only: set plugins.metrics_prom.console_actions";
@@ -391,9 +273,17 @@ static const char *action_refusal(const struct prom_server *server,
     if (httpd_header(connection, ACTION_HEADER) == NULL) {
         return "an action needs the header " ACTION_HEADER;
     }
-    return origin_refusal(&server->http.names, httpd_header(connection, MHD_HTTP_HEADER_HOST),
-                          httpd_header(connection, "Origin"),
-                          httpd_header(connection, "Sec-Fetch-Site"));
+    if (!httpd_is_same_origin(head)) {
+        return "only the console's own page can make changes. A reverse proxy must pass on the "
+               "headers Host, with its port, and Sec-Fetch-Site";
+    }
+
+    /* A login is no proof against DNS rebinding, because a proxy may add it. */
+    if (!httpd_origin_is_safe(head, &server->http.names)) {
+        return "without HTTPS, the console makes no changes under this host name: use localhost or "
+               "an IP address, or add the name to plugins.metrics_prom.host_names";
+    }
+    return NULL;
 }
 
 static enum MHD_Result send_error(struct prom_server *server, struct MHD_Connection *connection,
@@ -410,16 +300,15 @@ static enum MHD_Result send_error(struct prom_server *server, struct MHD_Connect
 
 /* Accept or refuse an action by its headers, before its body is read. */
 static enum MHD_Result action_begin(struct prom_server *server, struct MHD_Connection *connection,
-                                    void **context)
+                                    const struct httpd_head *head, void **context)
 {
-    const char *refusal = action_refusal(server, connection);
+    const char *refusal = action_refusal(server, connection, head);
     if (refusal != NULL) {
         return send_error(server, connection, MHD_HTTP_FORBIDDEN, refusal);
     }
 
-    const char *length = httpd_header(connection, MHD_HTTP_HEADER_CONTENT_LENGTH);
-    uint64_t len = length == NULL ? 0 : strtoull(length, NULL, 10);
-    if (httpd_header(connection, MHD_HTTP_HEADER_TRANSFER_ENCODING) != NULL) {
+    uint64_t len = head->body_len;
+    if (len == HTTPD_CHUNKED) {
         return send_error(server, connection, MHD_HTTP_LENGTH_REQUIRED,
                           "the body of an action needs the header Content-Length");
     }
@@ -447,7 +336,7 @@ static enum MHD_Result action_begin(struct prom_server *server, struct MHD_Conne
 /* Accept or refuse a login or a logout by its headers. It changes no data, so it needs no option. It
  * needs no known host name either: after DNS rebinding, a page still lacks the secret. */
 static enum MHD_Result login_begin(struct prom_server *server, struct MHD_Connection *connection,
-                                   void **context)
+                                   const struct httpd_head *head, void **context)
 {
     /* Otherwise any page could make its visitors guess passwords. See action_refusal. */
     if (httpd_header(connection, ACTION_HEADER) == NULL) {
@@ -455,10 +344,7 @@ static enum MHD_Result login_begin(struct prom_server *server, struct MHD_Connec
                           "a login needs the header " ACTION_HEADER);
     }
 
-    const char *length = httpd_header(connection, MHD_HTTP_HEADER_CONTENT_LENGTH);
-    uint64_t len = length == NULL ? 0 : strtoull(length, NULL, 10);
-    if (len == 0 || len > LOGIN_BYTES_MAX ||
-        httpd_header(connection, MHD_HTTP_HEADER_TRANSFER_ENCODING) != NULL) {
+    if (head->body_len == 0 || head->body_len > LOGIN_BYTES_MAX) {
         return send_error(server, connection, MHD_HTTP_BAD_REQUEST,
                           "a login needs a body with a Content-Length of 1 to 16384 bytes");
     }
@@ -490,19 +376,26 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
     struct request *request = *context;
     (void)version;
 
-    const char *posted = posted_query(server, method, url);
-    if (request == NULL && console_is_action(posted)) {
-        return action_begin(server, connection, context);
-    }
-    if (request == NULL && (strcmp(posted, "login") == 0 || strcmp(posted, "logout") == 0)) {
-        return login_begin(server, connection, context);
-    }
     if (request != NULL && *upload_data_size > 0) {
         return body_add(request, upload_data, upload_data_size);
     }
 
+    struct httpd_head head;
+    httpd_head_read(connection, method, &head);
+    if (request == NULL && head.refusal != NULL) {
+        return send_error(server, connection, MHD_HTTP_BAD_REQUEST, head.refusal);
+    }
+
+    const char *posted = posted_query(server, method, url);
+    if (request == NULL && console_is_action(posted)) {
+        return action_begin(server, connection, &head, context);
+    }
+    if (request == NULL && (strcmp(posted, "login") == 0 || strcmp(posted, "logout") == 0)) {
+        return login_begin(server, connection, &head, context);
+    }
+
     /* Respond only in the second call, so that the connection can be used again. */
-    if (request == NULL && !has_body(connection)) {
+    if (request == NULL && head.body_len == 0) {
         *context = xcalloc(1, sizeof(struct request));
         return MHD_YES;
     }
@@ -512,7 +405,7 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
         return MHD_NO;
     }
 
-    if (is_cross_site(connection, url)) {
+    if (is_cross_site(&head, url)) {
         char text[] = "Requests from other sites are refused. Open the console of this node.\n";
         const struct prom_page refusal = {.status = MHD_HTTP_FORBIDDEN,
                                           .content_type = "text/plain",
@@ -521,7 +414,9 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
         return send_page(server, connection, &refusal, MHD_RESPMEM_MUST_COPY);
     }
 
-    bool foreign = is_foreign(server, connection);
+    /* With TLS, the browser has checked the name against the node's certificate. */
+    const struct httpd_names *names = &server->http.names;
+    bool foreign = server->http.conf.tls == NULL && !httpd_host_is_safe(&head, names);
     unsigned flags = server->flags | (foreign ? PROM_FOREIGN : 0);
 
     /* No page takes a body. Responding now avoids reading it. */
@@ -540,10 +435,13 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
             return serve_query(server, connection, request);
         }
         flags = 0; /* the client is authorized for the private page */
-    } else if (request->is_action || request->is_login || needs_broker(server, method, url)) {
-        const struct prom_caller caller = {.foreign = foreign,
+    } else if (request->is_action || request->is_login ||
+               (head.is_read && needs_broker(server, url))) {
+        bool as_local = server->remote_records && httpd_names_know(names, head.host);
+        const struct prom_caller caller = {.head = &head,
+                                           .foreign = foreign,
                                            .may_act = request->is_action,
-                                           .as_local = counts_as_local(server, connection),
+                                           .as_local = as_local,
                                            .body = request->body.data,
                                            .body_len = request->body.len};
 
@@ -557,7 +455,7 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
     }
 
     bool allowed = (flags & (PROM_UNAUTHORIZED | PROM_FOREIGN)) == 0;
-    if (allowed && is_read(method) && strcmp(url, "/metrics") == 0) {
+    if (allowed && head.is_read && strcmp(url, "/metrics") == 0) {
         return serve_metrics(server, connection, request);
     }
     return respond(server, connection, method, url, flags);

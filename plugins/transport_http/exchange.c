@@ -20,6 +20,7 @@
 #include <sys/param.h>
 
 #include "lib/base/xalloc.h"
+#include "lib/httpd/login.h"
 #include "listener.h"
 
 enum {
@@ -27,8 +28,6 @@ enum {
     BLOCK_BYTES = 16 << 10,
     WATCH_AFTER_MS = 200 /* most requests end sooner, and so save two system calls */
 };
-
-#define CHUNKED UINT64_MAX
 
 static struct http_listener *listener_of(const struct http_request *request)
 {
@@ -99,7 +98,6 @@ struct copy {
     struct sti_http_field *fields;
     char *text;
     size_t count, len;
-    unsigned hosts, lengths, encodings, authorizations;
 };
 
 static char *text_copy(struct copy *copy, const char *text, size_t len)
@@ -129,11 +127,7 @@ static enum MHD_Result on_header(void *arg, enum MHD_ValueKind kind, const char 
         *at = (char)tolower((unsigned char)*at);
     }
 
-    copy->hosts += strcmp(lower, "host") == 0;
-    copy->lengths += strcmp(lower, "content-length") == 0;
-    copy->encodings += strcmp(lower, "transfer-encoding") == 0;
     if (strcmp(lower, "authorization") == 0) {
-        copy->authorizations++;
         return MHD_YES;
     }
 
@@ -143,7 +137,7 @@ static enum MHD_Result on_header(void *arg, enum MHD_ValueKind kind, const char 
 }
 
 /* Copy all that a handler may use after the connection or the listener has gone. */
-static struct copy headers_copy(struct http_request *request, const char *method)
+static void headers_copy(struct http_request *request, const char *method)
 {
     const char *instance = listener_of(request)->host->instance;
     struct copy size = {.len = strlen(method) + strlen(instance) + 2};
@@ -159,7 +153,6 @@ static struct copy headers_copy(struct http_request *request, const char *method
     request->api.listener = text_copy(&copy, instance, strlen(instance));
     request->api.method =
         strcmp(method, "HEAD") == 0 ? "GET" : text_copy(&copy, method, strlen(method));
-    return copy;
 }
 
 static void refuse_too_large(struct http_request *request)
@@ -179,30 +172,15 @@ static bool is_preflight(const struct http_request *request)
 }
 
 /* Refuse a request that is malformed, too large, or caused by a foreign page. */
-static void headers_check(struct http_request *request, const struct copy *copy)
+static void headers_check(struct http_request *request)
 {
     const struct http_listener *listener = listener_of(request);
-    const char *length = sti_http_header(&request->api, "content-length");
-    const char *encoding = sti_http_header(&request->api, "transfer-encoding");
+    const struct httpd_head *head = &request->head;
 
-    request->sender = http_sender_of(&request->api, &listener->conf->origins);
-    request->declared_len = length == NULL ? 0 : strtoull(length, NULL, 10);
-
-    /* A proxy may see another end of the body, and so another next request (RFC 9112, 6.3). */
-    bool is_ambiguous = copy->lengths + copy->encodings > 1 ||
-                        (encoding != NULL && strcasecmp(encoding, "chunked") != 0);
-    if (encoding != NULL || is_ambiguous) {
-        request->declared_len = CHUNKED;
-    }
-
-    if (is_ambiguous) {
-        http_request_refuse(
-            request, MHD_HTTP_BAD_REQUEST,
-            "a body needs either one Content-Length, or Transfer-Encoding: chunked");
-    } else if (copy->hosts > 1 || copy->authorizations > 1) {
-        http_request_refuse(request, MHD_HTTP_BAD_REQUEST,
-                            "the headers Host and Authorization must not be repeated");
-    } else if (request->sender == HTTP_FROM_FOREIGN) {
+    request->sender = httpd_sender_of(head, &listener->conf->origins);
+    if (head->refusal != NULL) {
+        http_request_refuse(request, MHD_HTTP_BAD_REQUEST, "%s", head->refusal);
+    } else if (request->sender == HTTPD_FROM_FOREIGN) {
         http_request_refuse(
             request, MHD_HTTP_FORBIDDEN,
             "a web page may use this port only if its origin is in "
@@ -211,8 +189,8 @@ static void headers_check(struct http_request *request, const struct copy *copy)
             listener->host->instance);
     } else if (request->target_error != NULL) {
         http_request_refuse(request, MHD_HTTP_BAD_REQUEST, "%s", request->target_error);
-    } else if (encoding == NULL &&
-               request->declared_len > (uint64_t)listener->conf->max_message_bytes) {
+    } else if (head->body_len != HTTPD_CHUNKED &&
+               head->body_len > (uint64_t)listener->conf->max_message_bytes) {
         refuse_too_large(request);
     } else if (is_preflight(request)) {
         request->status = MHD_HTTP_NO_CONTENT; /* it has no credentials, and needs none */
@@ -221,50 +199,30 @@ static void headers_check(struct http_request *request, const struct copy *copy)
 
 /* ---- the login; @locks listener->mu held ----------------------------------------------------- */
 
-/* True for a password or a certificate. A browser adds these by itself, also to the form of a
- * foreign page. CORS would only hide the response, after the request has had its effect. */
-static bool browser_may_add(const struct sti_gateway_login *login)
-{
-    return login->user != NULL || (login->secret == NULL && login->certificate != NULL);
-}
-
 static void login_begin(struct http_request *request)
 {
     struct http_listener *listener = listener_of(request);
-    const struct tls_session *tls = request->client->tls;
-    const char *header = httpd_header(request->connection, MHD_HTTP_HEADER_AUTHORIZATION);
     uint32_t encrypted = listener->tls != NULL ? STI_GATEWAY_ENCRYPTED : 0;
-    struct sti_gateway_login login = {.struct_size = sizeof login,
-                                      .flags = encrypted | STI_GATEWAY_QUOTA_FAILS |
-                                               STI_GATEWAY_UNORDERED,
-                                      .listener = listener->host->instance,
-                                      .peer = request->peer,
-                                      .software = "HTTP",
-                                      .timeout_ms = HTTP_TIMEOUT_MS};
+    struct httpd_login login = {
+        .from = {.struct_size = sizeof login.from,
+                 .flags = encrypted | STI_GATEWAY_QUOTA_FAILS | STI_GATEWAY_UNORDERED,
+                 .listener = listener->host->instance,
+                 .peer = request->peer,
+                 .software = "HTTP",
+                 .timeout_ms = HTTP_TIMEOUT_MS}};
 
-    if (tls != NULL && tls_name(tls) != NULL) {
-        login.certificate = tls_name(tls);
-        login.subject = tls_subject(tls);
-    }
-
-    /* A header that is not understood must not pass as an anonymous request. */
-    char *credentials = header == NULL ? NULL : xstrdup(header);
-    const char *error = header == NULL ? NULL : httpd_parse_authorization(credentials, &login);
+    const char *error = httpd_login_init(&login, request->client, &request->head);
     if (error != NULL) {
         http_request_refuse(request, MHD_HTTP_UNAUTHORIZED, "%s", error);
-    } else if (request->sender == HTTP_FROM_ANY_ORIGIN && browser_may_add(&login)) {
+    } else if (request->sender == HTTPD_FROM_ANY_ORIGIN && httpd_login_is_automatic(&login)) {
         http_request_refuse(request, MHD_HTTP_FORBIDDEN,
                             "a web page may log in only with a bearer token, unless its origin is "
                             "named in plugins.%s.origins",
                             listener->host->instance);
     } else {
-        request->session = http_session_join(listener, &login);
+        request->session = http_session_join(listener, &login.from);
     }
-
-    if (credentials != NULL) {
-        explicit_bzero(credentials, strlen(header));
-        free(credentials);
-    }
+    httpd_login_fini(&login);
 }
 
 static bool login_is_pending(const struct http_request *request)
@@ -294,9 +252,6 @@ static void login_end(struct http_request *request)
 {
     struct http_listener *listener = listener_of(request);
     const struct http_session *session = request->session;
-    const struct sockaddr *from =
-        MHD_get_connection_info(request->connection, MHD_CONNECTION_INFO_CLIENT_ADDRESS)
-            ->client_addr;
 
     if (session->end.code != STI_OK) {
         refuse_login(request);
@@ -309,12 +264,11 @@ static void login_end(struct http_request *request)
         httpd_connection_authenticated(&listener->http.connections, request->client,
                                        session->principal);
     } else if (listener->tls == NULL &&
-               !http_host_is_safe(&request->api, request->sender, &listener->http.names,
-                                  httpd_is_loopback(from))) {
+               !httpd_api_host_is_safe(&request->head, request->sender, &listener->http.names)) {
         http_request_refuse(request, MHD_HTTP_FORBIDDEN,
                             "the host name \"%.200s\" could be the result of DNS rebinding: use "
                             "localhost or an IP address, or add the name to plugins.%s.host_names",
-                            sti_http_header(&request->api, "host"), listener->host->instance);
+                            request->head.host, listener->host->instance);
         return;
     }
 
@@ -341,15 +295,15 @@ static void cors_add(const struct http_request *request, struct MHD_Response *re
     const char *origin = sti_http_header(api, "origin");
     struct buffer names = {0};
 
-    if (request->sender != HTTP_FROM_LISTED && request->sender != HTTP_FROM_ANY_ORIGIN) {
+    if (request->sender != HTTPD_FROM_LISTED && request->sender != HTTPD_FROM_ANY_ORIGIN) {
         add(response, "Cross-Origin-Resource-Policy", "same-origin");
         return;
     }
 
     (void)MHD_add_response_header(response, "Vary", "Origin");
     add(response, "Access-Control-Allow-Origin",
-        request->sender == HTTP_FROM_LISTED ? origin : "*");
-    if (request->sender == HTTP_FROM_LISTED) {
+        request->sender == HTTPD_FROM_LISTED ? origin : "*");
+    if (request->sender == HTTPD_FROM_LISTED) {
         add(response, "Access-Control-Allow-Credentials", "true");
     }
 
@@ -392,8 +346,7 @@ static void headers_add(const struct http_request *request, struct MHD_Response 
     }
 
     if (request->status == MHD_HTTP_UNAUTHORIZED) {
-        add(response, MHD_HTTP_HEADER_WWW_AUTHENTICATE,
-            "Basic realm=\"StreamIt\", charset=\"UTF-8\"");
+        add(response, MHD_HTTP_HEADER_WWW_AUTHENTICATE, HTTPD_CHALLENGE);
     } else if (request->status == MHD_HTTP_TOO_MANY_REQUESTS ||
                request->status == MHD_HTTP_SERVICE_UNAVAILABLE) {
         (void)snprintf(seconds, sizeof seconds, "%u",
@@ -402,7 +355,7 @@ static void headers_add(const struct http_request *request, struct MHD_Response 
     }
 
     /* A record that a browser shows as HTML must not run as a page of this origin. */
-    if (request->sender != HTTP_FROM_PROGRAM) {
+    if (request->sender != HTTPD_FROM_PROGRAM) {
         add(response, "Content-Security-Policy",
             "sandbox; default-src 'none'; frame-ancestors 'none'");
         cors_add(request, response);
@@ -564,7 +517,7 @@ static bool head_handle(struct http_request *request)
         login_begin(request);
     }
 
-    bool is_small = request->declared_len <= HTTP_SMALL_BYTES &&
+    bool is_small = request->head.body_len <= HTTP_SMALL_BYTES &&
                     sti_http_header(&request->api, "expect") == NULL;
     if (login_is_pending(request) && !is_small) {
         request->phase = HTTP_LOGIN;
@@ -657,7 +610,7 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
 {
     struct http_listener *listener = arg;
     struct http_request *request = *context;
-    (void)connection, (void)url, (void)version;
+    (void)url, (void)version;
 
     if (*len > 0) {
         body_add(request, data, *len);
@@ -666,8 +619,9 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
     }
 
     if (request->header_memory == NULL) {
-        const struct copy copy = headers_copy(request, method);
-        headers_check(request, &copy);
+        httpd_head_read(connection, method, &request->head);
+        headers_copy(request, method);
+        headers_check(request);
     }
 
     bool must_respond = true;

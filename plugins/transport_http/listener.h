@@ -19,9 +19,9 @@
 #include "lib/base/hash_table.h"
 #include "lib/httpd/httpd.h"
 #include "lib/httpd/parse.h"
+#include "lib/httpd/web_pages.h"
 #include "lib/net/listener.h"
 #include "lib/net/watchdog.h"
-#include "web_pages.h"
 
 enum {
     HTTP_SMALL_BYTES = 16 << 10, /* the limit on connections bounds bodies up to this size */
@@ -152,9 +152,9 @@ struct http_request {
     void *target_memory, *header_memory;
     const char *target_error;
     char peer[HTTPD_PEER_SIZE], principal[STI_PRINCIPAL_MAX + 1];
-    enum http_sender sender;
+    struct httpd_head head; /* its strings belong to the connection */
+    enum httpd_sender sender;
     struct buffer body;
-    uint64_t declared_len;  /* Content-Length; UINT64_MAX: the body comes in chunks */
     bool is_dispatched;     /* the handler has got it */
     bool is_answered_early; /* the response does not wait for the body */
 

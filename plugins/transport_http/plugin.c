@@ -33,7 +33,7 @@ static void destroy(void *self)
 static int options_check(const struct http_conf *conf, struct sti_err *err)
 {
     for (size_t i = 0; i < conf->origins.count; i++) {
-        if (!http_origin_is_valid(conf->origins.items[i])) {
+        if (!httpd_origin_is_valid(conf->origins.items[i])) {
             return sti_err_set(err, STI_E_CONFIG,
                                "origins: \"%.80s\" is not an origin: write it as in "
                                "\"https://app.example.com\", without a path or a default port",

@@ -7,7 +7,7 @@
 #include "fuzz.h"
 #include "lib/base/xalloc.h"
 #include "lib/httpd/parse.h"
-#include "plugins/transport_http/web_pages.h"
+#include "lib/httpd/web_pages.h"
 
 static const char *const names[] = {"authorization", "host",           "origin",         "referer",
                                     "user-agent",    "sec-fetch-site", "accept-language"};
@@ -67,13 +67,24 @@ static void sender_check(const struct sti_http_request *request)
     static const char *const listed[] = {"https://app.example"};
     static const struct httpd_names port = {.machine = "alpha", .address = "0.0.0.0"};
     const struct sti_option_strings origins = {.items = listed, .count = 1};
-    const char *origin = sti_http_header(request, "origin");
+    struct httpd_head remote = {.is_read = true};
 
-    enum http_sender sender = http_sender_of(request, &origins);
-    FUZZ_EXPECT(origin == NULL || sender == HTTP_FROM_FOREIGN ||
+    for (size_t i = 0; i < request->header_count; i++) {
+        httpd_head_add(&remote, request->headers[i].name, request->headers[i].value);
+    }
+
+    struct httpd_head local = remote;
+    local.is_local = true;
+
+    const char *origin = remote.origin;
+    enum httpd_sender sender = httpd_sender_of(&remote, &origins);
+    FUZZ_EXPECT(origin == NULL || sender == HTTPD_FROM_FOREIGN ||
                 strncasecmp(origin, listed[0], strlen(listed[0])) == 0);
-    FUZZ_EXPECT(!http_host_is_safe(request, sender, &port, true) ||
-                http_host_is_safe(request, sender, &port, false));
+    FUZZ_EXPECT(!httpd_api_host_is_safe(&local, sender, &port) ||
+                httpd_api_host_is_safe(&remote, sender, &port));
+    FUZZ_EXPECT(!httpd_host_is_safe(&remote, &port) ||
+                httpd_api_host_is_safe(&remote, sender, &port));
+    FUZZ_EXPECT(!httpd_is_same_origin(&remote) || !httpd_is_cross_origin(&remote));
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)

@@ -313,6 +313,38 @@ static void test_a_body_needs_a_length_of_at_most_16_mib(void **state)
     assert_post(CREATE, OWN_PAGE "Expect: 100-continue\r\nTransfer-Encoding: chunked\r\n", 411);
 }
 
+/* A proxy in front of the node may believe the other header. */
+static void test_an_ambiguous_request_is_refused(void **state)
+{
+    (void)state;
+    start(ACTIONS | AUTH);
+    assert_post(DELETE, OWN_PAGE LOGIN "Content-Length: 0\r\n", 200);
+    assert_post(DELETE, OWN_PAGE LOGIN "Content-Length: 0\r\nContent-Length: 5\r\n", 400);
+    assert_post(DELETE, OWN_PAGE LOGIN "Transfer-Encoding: gzip\r\n", 400);
+    assert_post(DELETE, OWN_PAGE LOGIN "Host: page.example\r\n", 400);
+    assert_post(DELETE, OWN_PAGE LOGIN "authorization: Bearer other\r\n", 400);
+}
+
+static void test_an_empty_token_is_no_login(void **state)
+{
+    (void)state;
+    start(ACTIONS | AUTH);
+    assert_post(DELETE, PROXIED ACTION "Authorization: bearer  token \r\n", 200);
+    assert_post(DELETE, PROXIED ACTION "Authorization: Bearer  \r\n", 403);
+}
+
+/* 404 shows that the query has reached the console. */
+static void test_no_other_page_causes_a_query(void **state)
+{
+    (void)state;
+    start(0);
+    assert_int_equal(ask("GET", "nothing", LOCAL "Sec-Fetch-Site: none\r\n"), 404);
+    assert_int_equal(
+        ask("GET", "nothing", LOCAL "Sec-Fetch-Site: none\r\nSec-Purpose: prefetch\r\n"), 403);
+    assert_int_equal(ask("GET", "nothing", LOCAL ORIGIN), 404);
+    assert_int_equal(ask("GET", "nothing", LOCAL "Origin: http://page.example\r\n"), 403);
+}
+
 #define TEST(test) cmocka_unit_test_teardown(test, stop)
 
 int main(void)
@@ -331,6 +363,9 @@ int main(void)
         TEST(test_the_preview_of_a_reset_only_validates),
         TEST(test_a_reset_has_at_most_32_topics),
         TEST(test_a_body_needs_a_length_of_at_most_16_mib),
+        TEST(test_an_ambiguous_request_is_refused),
+        TEST(test_an_empty_token_is_no_login),
+        TEST(test_no_other_page_causes_a_query),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

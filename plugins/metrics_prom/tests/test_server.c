@@ -214,8 +214,7 @@ static void test_pipelined_requests(void **state)
 static void test_a_foreign_name_gets_only_the_probes(void **state)
 {
     (void)state;
-    static const char *const hosts[] = {"Host: page.example\r\n", "",
-                                        "Host: localhost\r\nHost: page.example\r\n"};
+    static const char *const hosts[] = {"Host: page.example\r\n", ""};
     static const struct fake_condition conditions[] = {
         {"broker", "offline_partitions", STI_HEALTH_DEGRADED, "topic secret"}, {0}};
     static const char *const paths[][2] = {{"/metrics", " 403 "},
