@@ -2,7 +2,6 @@
 #ifndef STREAMIT_LIB_BASE_SIPHASH_H
 #define STREAMIT_LIB_BASE_SIPHASH_H
 
-#include <endian.h>
 #include <stdatomic.h>
 #include <stdint.h>
 #include <string.h>

@@ -8,7 +8,7 @@
  *
  *   - if a client, a peer or a file chooses the size;
  *   - in pools, arenas and growing buffers;
- *   - in client/ and the SDK's libraries, and in what they call, because that runs in other people's programs.
+ *   - in client/ and the SDK's libraries, and in what they call: that runs in others' programs.
  *
  * No function returns NULL, not even for a size of 0. Release the memory with free. @thread any
  */
