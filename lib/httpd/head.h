@@ -1,7 +1,7 @@
 /* head.h -- the headers that decide who sends a request, and where its body ends.
  *
- * Every HTTP port reads them here, so all ports refuse the same ambiguous requests. Nothing here has
- * state.
+ * Every HTTP port reads them here, so all ports refuse the same ambiguous requests. Nothing here
+ * has state.
  */
 #ifndef STREAMIT_LIB_HTTPD_HEAD_H
 #define STREAMIT_LIB_HTTPD_HEAD_H

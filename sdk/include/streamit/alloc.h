@@ -66,7 +66,7 @@ static inline size_t sti_grown_capacity(size_t capacity, size_t len)
     return len > SIZE_MAX / 4 || capacity > SIZE_MAX / 4 ? 0 : 2 * capacity + len + 64;
 }
 
-/* A string that grows. It starts zeroed, and its owner frees `data`. It never crosses the ABI. */
+/* A string that grows. It starts zeroed, and its owner frees `data`. Frozen. */
 struct sti_string {
     char *data;           /* ends with a zero; NULL until something is added */
     size_t len, capacity; /* bytes; `len` does not count the zero */

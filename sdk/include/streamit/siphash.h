@@ -16,16 +16,18 @@
 #include <stdint.h>
 #include <string.h>
 
-/* The state of one hash. It never crosses the ABI. */
+/* The state of one hash. Frozen. */
 struct sti_sip {
     uint64_t v[4];
 };
 
+/* Rotate to the left, by 1 to 63 bits. */
 static inline uint64_t sti_sip_rotate(uint64_t x, int bits)
 {
     return x << bits | x >> (64 - bits);
 }
 
+/* Mix the state. The other functions call this. */
 static inline void sti_sip_rounds(struct sti_sip *sip, int rounds)
 {
     uint64_t *v = sip->v;
@@ -44,6 +46,7 @@ static inline void sti_sip_rounds(struct sti_sip *sip, int rounds)
     }
 }
 
+/* Begin a hash with a secret of 128 bits. */
 static inline struct sti_sip sti_sip_begin(const uint64_t secret[2])
 {
     struct sti_sip sip = {
@@ -84,7 +87,7 @@ static inline void sti_sip_bytes(struct sti_sip *sip, const void *data, size_t l
     sti_sip_word(sip, sti_sip_load(at, len) | (uint64_t)total_len << 56, rounds);
 }
 
-/* @param mark  0xff for a hash of 64 bits. @return the hash */
+/* End a hash. `mark` is 0xff for the variant with 64 bits. */
 static inline uint64_t sti_sip_end(struct sti_sip *sip, uint8_t mark, int rounds)
 {
     sip->v[2] ^= mark;
