@@ -27,9 +27,12 @@ UNSTABLE = (
     "request.h",
     "schemas.h",
     "peer_sim.h",
+    "alloc.h",
+    "base64.h",
     "engine.h",
     "fault.h",
     "option_row.h",
+    "siphash.h",
     "stateless.h",
     "text.h",
 )

@@ -4,9 +4,9 @@
 #include <ctype.h>
 #include <strings.h>
 
-#include "lib/base/base64.h"
-#include "lib/base/escape.h"
 #include "lib/base/xalloc.h"
+#include "streamit/base64.h"
+#include "streamit/text.h"
 
 /* ---- the target ------------------------------------------------------------------------------ */
 
@@ -152,12 +152,13 @@ const char *httpd_parse_authorization(char *header, struct sti_gateway_login *lo
     }
 
     if (is_bearer) {
+        rest[len] = '\0';
         login->secret = rest;
         login->secret_len = (uint32_t)len;
         return len == 0 ? "the header Authorization has no token" : NULL;
     }
 
-    if (!base64_decode(rest, &len, rest, len)) {
+    if (!sti_base64_decode(rest, &len, rest, len)) {
         return "the credentials in the header Authorization are not valid Base64";
     }
 
@@ -168,6 +169,7 @@ const char *httpd_parse_authorization(char *header, struct sti_gateway_login *lo
     }
 
     *colon = '\0';
+    rest[len] = '\0';
     login->user = rest;
     login->secret = colon + 1;
     login->secret_len = (uint32_t)(rest + len - (colon + 1));
@@ -205,7 +207,7 @@ void httpd_put_error(struct buffer *out, int error_code, const char *message)
 
     while (at < end) {
         uint32_t point = 0;
-        size_t len = utf8_decode(at, (size_t)(end - at), &point);
+        size_t len = sti_utf8_decode(at, (size_t)(end - at), &point);
         if (len == 0) {
             point = 0xfffd; /* the replacement character */
         }

@@ -2,9 +2,9 @@
  *
  * The listener counts that body against the client's memory, so nothing is allocated here.
  */
-#include <nettle/base64.h>
-
 #include "records.h"
+#include "streamit/base64.h"
+#include "streamit/text.h"
 
 enum { TEXT_LEN_MAX = 255, MESSAGE_LEN_MAX = 400 };
 
@@ -78,7 +78,7 @@ static void put_string(struct records_writer *out, const char *text, size_t len)
 
     put(out, "\"", 1);
     while (at < end) {
-        size_t char_len = records_utf8_len(at, end);
+        size_t char_len = sti_utf8_len(at, (size_t)(end - at));
         bool needs_escape = (uint8_t)*at < ' ' || *at == '"' || *at == '\\';
         if (char_len > 0 && !needs_escape) {
             at += char_len;
@@ -97,27 +97,14 @@ static void put_string(struct records_writer *out, const char *text, size_t len)
 static void put_base64(struct records_writer *out, const uint8_t *data, size_t len)
 {
     enum { PIECE = 3 * 256 }; /* a multiple of 3 needs no padding */
-    char text[BASE64_ENCODE_RAW_LENGTH(PIECE)];
+    char text[STI_BASE64_LEN(PIECE)];
 
     put(out, "\"", 1);
     for (size_t pos = 0; pos < len; pos += PIECE) {
         size_t piece = len - pos < PIECE ? len - pos : PIECE;
-        base64_encode_raw(text, piece, data + pos);
-        put(out, text, BASE64_ENCODE_RAW_LENGTH(piece));
+        put(out, text, sti_base64_encode(text, data + pos, piece, true));
     }
     put(out, "\"", 1);
-}
-
-static bool is_utf8(const char *text, size_t len)
-{
-    for (const char *at = text, *end = text + len; at < end;) {
-        size_t char_len = records_utf8_len(at, end);
-        if (char_len == 0) {
-            return false;
-        }
-        at += char_len;
-    }
-    return true;
 }
 
 /* ---- records --------------------------------------------------------------------------------- */
@@ -127,7 +114,7 @@ static void put_member(struct records_writer *out, const char *name, const void 
 {
     if (data == NULL) {
         records_write(out, "\"%s\":null", name);
-    } else if (is_utf8(data, len)) {
+    } else if (sti_utf8_is_valid(data, len)) {
         records_write(out, "\"%s\":", name);
         put_string(out, data, len);
     } else {

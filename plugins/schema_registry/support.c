@@ -1,26 +1,14 @@
 /* support.c -- see support.h. */
 #include "support.h"
 
-#include <endian.h>
 #include <inttypes.h>
+
+#include "streamit/siphash.h"
+#include "streamit/text.h"
 
 /* jansson needs about 100 bytes for a value that takes 3 in the input. No request or record that
  * makes sense has this many, since a schema is a single string in it. */
 enum { JSON_VALUES_MAX = 20000, EMPTY_DEPTH_MAX = 8 };
-
-void *sr_realloc(void *memory, size_t size)
-{
-    memory = realloc(memory, size == 0 ? 1 : size);
-    if (memory == NULL) {
-        abort();
-    }
-    return memory;
-}
-
-void *sr_zalloc(size_t size)
-{
-    return memset(sr_realloc(NULL, size), 0, size);
-}
 
 char *sr_memdup(const char *text, size_t len)
 {
@@ -28,7 +16,7 @@ char *sr_memdup(const char *text, size_t len)
         return NULL;
     }
 
-    char *copy = memcpy(sr_realloc(NULL, len + 1), text, len);
+    char *copy = memcpy(sti_xmalloc(len + 1), text, len);
     copy[len] = '\0';
     return copy;
 }
@@ -43,33 +31,12 @@ bool sr_equal(const char *a, const char *b)
     return a == NULL || b == NULL ? a == b : strcmp(a, b) == 0;
 }
 
-/* The length of the character at `at`, whose first byte is not ASCII; 0 if RFC 3629 forbids it. */
-static size_t utf8_len(const unsigned char *at, size_t left)
-{
-    static const uint32_t least[] = {0, 0, 0x80, 0x800, 0x10000};
-    size_t len = 2u + (at[0] >= 0xe0) + (at[0] >= 0xf0);
-    if (at[0] < 0xc0 || at[0] > 0xf4 || len > left) {
-        return 0;
-    }
-
-    uint32_t code = at[0] & (0x7fu >> len);
-    for (size_t i = 1; i < len; i++) {
-        if ((at[i] & 0xc0) != 0x80) {
-            return 0;
-        }
-        code = code << 6 | (at[i] & 0x3fu);
-    }
-
-    bool is_surrogate = code >= 0xd800 && code <= 0xdfff;
-    return code < least[len] || code > 0x10ffff || is_surrogate ? 0 : len;
-}
-
 bool sr_is_printable(const char *text)
 {
     const unsigned char *at = (const unsigned char *)text, *end = at + strlen(text);
 
     while (at < end) {
-        size_t len = *at < 0x80 ? 1 : utf8_len(at, (size_t)(end - at));
+        size_t len = sti_utf8_len(at, (size_t)(end - at));
         if (len == 0 || *at < 0x20 || *at == 0x7f) {
             return false;
         }
@@ -80,50 +47,37 @@ bool sr_is_printable(const char *text)
 
 /* ---- texts ---------------------------------------------------------------------------------- */
 
-static void text_reserve(struct sr_buffer *text, size_t len)
+static void text_add(struct sti_string *text, const void *bytes, size_t len)
 {
-    if (text->len + len >= text->room) {
-        text->room = text->len + text->len / 2 + len + 256;
-        text->data = sr_realloc(text->data, text->room);
-    }
+    memcpy(sti_xcheck(sti_string_extend(text, len)), bytes, len);
 }
 
-static void text_add(struct sr_buffer *text, const void *bytes, size_t len)
-{
-    text_reserve(text, len);
-    memcpy(text->data + text->len, bytes, len);
-    text->len += len;
-    text->data[text->len] = '\0';
-}
-
-void sr_buffer_put(struct sr_buffer *text, const char *string)
+void sr_buffer_put(struct sti_string *text, const char *string)
 {
     text_add(text, string, strlen(string));
 }
 
-void sr_buffer_printf(struct sr_buffer *text, const char *format, ...)
+void sr_buffer_printf(struct sti_string *text, const char *format, ...)
 {
     va_list args;
     va_start(args, format);
     size_t len = (size_t)vsnprintf(NULL, 0, format, args);
     va_end(args);
 
-    text_reserve(text, len);
+    char *added = sti_xcheck(sti_string_extend(text, len));
     va_start(args, format);
-    (void)vsnprintf(text->data + text->len, len + 1, format, args);
+    (void)vsnprintf(added, len + 1, format, args);
     va_end(args);
-    text->len += len;
 }
 
-void sr_buffer_quote(struct sr_buffer *text, const char *bytes, size_t len)
+void sr_buffer_quote(struct sti_string *text, const char *bytes, size_t len)
 {
     const unsigned char *at = (const unsigned char *)bytes, *end = at + len, *plain = at;
 
-    text_reserve(text, len + len / 4);
     text_add(text, "\"", 1);
 
     while (at < end) {
-        size_t step = *at < 0x80 ? 1 : utf8_len(at, (size_t)(end - at));
+        size_t step = sti_utf8_len(at, (size_t)(end - at));
         if (step > 0 && *at >= 0x20 && *at != '"' && *at != '\\') {
             at += step;
             continue;
@@ -142,14 +96,14 @@ void sr_buffer_quote(struct sr_buffer *text, const char *bytes, size_t len)
     text_add(text, "\"", 1);
 }
 
-void sr_buffer_comma(struct sr_buffer *text)
+void sr_buffer_comma(struct sti_string *text)
 {
     if (text->len > 0 && text->data[text->len - 1] != '[' && text->data[text->len - 1] != '{') {
         text_add(text, ",", 1);
     }
 }
 
-void sr_buffer_string(struct sr_buffer *text, const char *name, const char *value)
+void sr_buffer_string(struct sti_string *text, const char *name, const char *value)
 {
     if (value != NULL) {
         sr_buffer_comma(text);
@@ -159,13 +113,13 @@ void sr_buffer_string(struct sr_buffer *text, const char *name, const char *valu
     }
 }
 
-void sr_buffer_number(struct sr_buffer *text, const char *name, int64_t value)
+void sr_buffer_number(struct sti_string *text, const char *name, int64_t value)
 {
     sr_buffer_comma(text);
     sr_buffer_printf(text, "\"%s\":%" PRId64, name, value);
 }
 
-void sr_buffer_members(struct sr_buffer *text, const char *members)
+void sr_buffer_members(struct sti_string *text, const char *members)
 {
     if (members != NULL) {
         sr_buffer_comma(text);
@@ -173,10 +127,10 @@ void sr_buffer_members(struct sr_buffer *text, const char *members)
     }
 }
 
-void sr_buffer_clear(struct sr_buffer *text)
+void sr_buffer_clear(struct sti_string *text)
 {
     free(text->data);
-    *text = (struct sr_buffer){0};
+    *text = (struct sti_string){0};
 }
 
 /* ---- indexes -------------------------------------------------------------------------------- */
@@ -209,7 +163,7 @@ void sr_index_insert(struct sr_index *index, uint32_t position, void *item)
 {
     if (index->count == index->room) {
         index->room += index->room / 2 + 1;
-        index->items = sr_realloc(index->items, index->room * sizeof(void *));
+        index->items = sti_xrealloc(index->items, index->room * sizeof(void *));
     }
 
     memmove(index->items + position + 1, index->items + position,
@@ -236,55 +190,14 @@ void sr_index_remove(struct sr_index *index, uint32_t position, const void *item
 
 /* ---- hashes --------------------------------------------------------------------------------- */
 
-static inline uint64_t rotate(uint64_t word, unsigned bits)
-{
-    return word << bits | word >> (64 - bits);
-}
-
-static inline void sip_round(uint64_t v[4])
-{
-    v[0] += v[1];
-    v[2] += v[3];
-    v[1] = rotate(v[1], 13) ^ v[0];
-    v[3] = rotate(v[3], 16) ^ v[2];
-    v[0] = rotate(v[0], 32) + v[3];
-    v[2] += v[1];
-    v[1] = rotate(v[1], 17) ^ v[2];
-    v[3] = rotate(v[3], 21) ^ v[0];
-    v[2] = rotate(v[2], 32);
-}
-
-static inline void sip_absorb(uint64_t v[4], uint64_t word)
-{
-    v[3] ^= word;
-    sip_round(v);
-    sip_round(v);
-    v[0] ^= word;
-}
-
 /* The message is `previous` in little-endian order, followed by the data. */
 uint64_t sr_hash(const struct sr_hash_key *key, uint64_t previous, const void *data, size_t len)
 {
-    uint64_t v[4] = {key->words[0] ^ 0x736f6d6570736575u, key->words[1] ^ 0x646f72616e646f6du,
-                     key->words[0] ^ 0x6c7967656e657261u, key->words[1] ^ 0x7465646279746573u};
-    const char *at = data;
-    uint64_t word;
+    struct sti_sip sip = sti_sip_begin(key->words);
 
-    sip_absorb(v, previous);
-    for (size_t left = len; left >= 8; left -= 8, at += 8) {
-        memcpy(&word, at, 8);
-        sip_absorb(v, le64toh(word));
-    }
-
-    word = 0;
-    memcpy(&word, at, len % 8);
-    sip_absorb(v, le64toh(word) | (uint64_t)(len + 8) << 56);
-
-    v[2] ^= 0xff;
-    for (int i = 0; i < 4; i++) {
-        sip_round(v);
-    }
-    return v[0] ^ v[1] ^ v[2] ^ v[3];
+    sti_sip_word(&sip, previous, 2);
+    sti_sip_bytes(&sip, data, len, sizeof previous + len, 2);
+    return sti_sip_end(&sip, 0xff, 4);
 }
 
 uint64_t sr_hash_number(const struct sr_hash_key *key, uint64_t previous, uint64_t number)
