@@ -34,6 +34,8 @@ ROUNDS, WARM_UP_S, KAFKA_WARM_UP_S = 3, 1, 2
 SYNCS = 200  # that are timed to find out what one sync takes
 SETTLE_S, IDLE_S = 45, 15  # a node closes its idle files and empties its journal after 30 s
 
+Servers = peers.StreamIt | peers.Kafka
+
 
 @dataclasses.dataclass(frozen=True)
 class Paced:
@@ -74,7 +76,7 @@ def disk(player: str) -> list[str]:
 
 
 @contextlib.contextmanager
-def running(bench: Bench, player: str) -> Iterator[peers.Servers]:
+def running(bench: Bench, player: str) -> Iterator[Servers]:
     if player == "kafka":
         yield bench.kafka(warm=False)
         return
@@ -88,7 +90,7 @@ def running(bench: Bench, player: str) -> Iterator[peers.Servers]:
 
 
 @contextlib.contextmanager
-def with_topic(bench: Bench, player: str, load: Paced | capacity.Replay) -> Iterator[tuple[peers.Servers, str]]:
+def with_topic(bench: Bench, player: str, load: Paced | capacity.Replay) -> Iterator[tuple[Servers, str]]:
     with running(bench, player) as servers:
         if player == "kafka":
             with capacity.new_topic(servers, load) as topic:
@@ -114,7 +116,9 @@ def in_turns(bench: Bench, players: Sequence[str], play: Callable[[str], None]) 
 
 def bare_syncs(bench: Bench, player: str, count: int, size: int) -> dict[str, float]:
     """Write `size` bytes and sync them, `count` times, on the disk of this player."""
-    return measure.run_json([*disk(player), measure.program("raw_disk"), "sync", bench.folder, count, size])
+    command = [*disk(player), measure.program("raw_disk"), "sync", bench.folder, count, size]
+    figures: dict[str, float] = measure.run_json(command)
+    return figures
 
 
 def time_one_sync(bench: Bench, player: str) -> None:
@@ -137,7 +141,7 @@ def paced(load: Paced, bench: Bench) -> None:
     if bench.plan.quick:
         load = dataclasses.replace(load, rate=500, partitions=load.partitions // 25, producers=min(load.producers, 10))
 
-    def warm_up(player: str, servers: peers.Servers) -> None:
+    def warm_up(player: str, servers: Servers) -> None:
         if bench.plan.quick:
             return
         if player == "kafka" and bench.number == 0:

@@ -4,16 +4,20 @@ import os
 import shutil
 import subprocess
 import time
+from typing import Any, ContextManager
 
 import measure
+import peers
 
 import packages  # in the path since measure was imported
 
 CLIENT = "github.com/twmb/franz-go@v1.22.4"
 PRODUCERS = 4
 
+Client = subprocess.Popen[bytes]
 
-def build_client():
+
+def build_client() -> str:
     source = os.path.join(measure.HERE, "loads", "application.go")
     folder = packages.install(
         "application",
@@ -27,15 +31,18 @@ def build_client():
     return os.path.join(folder, "application")
 
 
-def running_client(program, servers, topic, partitions, rate, size, producers=PRODUCERS):
+def running_client(
+    program: str, servers: peers.Servers, topic: str, partitions: int, rate: int, size: int, producers: int = PRODUCERS
+) -> ContextManager[Client]:
     """A context with the client. measure.ask returns the latencies since its last call. After the block, the client
     checks that every record has arrived."""
-    env = {**os.environ, "APPLICATION_TLS_CA": servers.ca.file if servers.ca else ""}
+    ca: Any = servers.ca  # the class has only None, and a subclass may set it
+    env = {**os.environ, "APPLICATION_TLS_CA": ca.file if ca else ""}
     return measure.conversation([program, servers.bootstrap, topic, partitions, rate, size, producers], env)
 
 
-def one_round(servers, client, sleep_s=1, command=""):
-    def cpu_s():
+def one_round(servers: peers.Servers, client: Client, sleep_s: float = 1, command: str = "") -> dict[str, Any]:
+    def cpu_s() -> dict[str, float]:
         return {
             "cores": servers.cpu_s(),
             "compiler_cores": servers.compiler_s(),

@@ -39,7 +39,11 @@ const LIMITS = {
 
 class Validator {
   // `documents` maps the name of each reference to its schema.
-  constructor(documents) { having(this, {documents, steps: 0, doubts: 0}); }
+  constructor(documents) {
+    this.documents = documents;
+    this.steps = 0;
+    this.doubts = 0;
+  }
 
   // Note that a part of the schema was not checked.
   doubt() { this.doubts++; }
