@@ -17,6 +17,13 @@ target=${2:-lint}
 jobs=${JOBS:-$(nproc)}
 failed=
 
+# An export has no repository. With an empty one, git still lists the files that .gitignore does not exclude.
+if [ ! -e .git ]; then
+    git init --quiet --bare "$build/lint/git" || exit 1
+    GIT_DIR=$(realpath "$build/lint/git")
+    export GIT_DIR GIT_WORK_TREE="$PWD"
+fi
+
 check()
 {
     name=$1
@@ -139,6 +146,8 @@ else
     check "headers stand alone" self_contained
     check "black" python_format
     check "pyflakes" python_names
+    check "new Python and JavaScript, self test" /usr/bin/python3 tools/check_new.py --self-test
+    check "new Python and JavaScript" /usr/bin/python3 tools/check_new.py "$build/lint/mypy"
     check "shellcheck" shell
     check "codespell" spelling
     check "clang-tidy" tidy '-clang-analyzer-*' '^$'
