@@ -165,8 +165,8 @@ class Folders(ClusterCase):
             "batches": batches[-REMEMBERED:],
         }
 
-    def archive(self, kind, node, written):
-        """Store the folder of a node that has ended."""
+    def archive(self, kind, node, written, *others):
+        """Store the folder of a node that has ended, and other folders of the test."""
         version = re.match(
             r"streamitd (\S+)",
             subprocess.run([harness.DAEMON, "--version"], capture_output=True, text=True, check=True).stdout,
@@ -176,6 +176,8 @@ class Folders(ClusterCase):
         with open(self.path("written.json"), "w", encoding="utf-8") as file:
             json.dump(written, file)
         os.rename(node.data_dir, self.path("data"))
+        named = subprocess.run(["grep", "-rlF", self.folder, "written.json", "data", *others], cwd=self.folder)
+        self.assertEqual(named.returncode, 1, "an archive has no path of the machine that wrote it")
         subprocess.run(
             [
                 "tar",
@@ -190,6 +192,7 @@ class Folders(ClusterCase):
                 self.folder,
                 "written.json",
                 "data",
+                *others,
             ],
             check=True,
         )
