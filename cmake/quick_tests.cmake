@@ -14,6 +14,7 @@ set(STREAMIT_QUICK_TESTS
   kafka_mirror_move           # moving in with the same offsets
   integration_http_records    # records with curl
   integration_schema_guide    # the schema registry
+  integration_schema_references # what a schema refers to stays, and needs a right
   security_mqtt               # devices with MQTT
   kafka_forwarder_records     # a site forwards to its centre
   cluster_failover            # replication, and kill -9 of a leader
@@ -21,6 +22,7 @@ set(STREAMIT_QUICK_TESTS
   cluster_tiering             # tiered storage, and a restore from the store alone
   integration_console         # the web console
   security_users              # TLS and users
+  security_http_hosts         # rules for a host, over HTTP
   security_oidc               # logins with OAuth
   sdk_template                # streamit plugin new
   sdk_frozen_headers          # the stable plugin ABI

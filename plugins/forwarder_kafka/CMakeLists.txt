@@ -5,4 +5,5 @@ if(NOT forwarder_kafka IN_LIST STREAMIT_LEFT_OUT)
   streamit_plugin(forwarder_kafka plugin.c forwarder.c producer.c properties.c property.c property_line.c report.c sources.c
     topic_names.c window.c
     LINK streamit_batch PkgConfig::RDKAFKA Threads::Threads)
+  streamit_unit_test(test_forwarder_sources tests/test_sources.c LINK forwarder_kafka_code)
 endif()

@@ -18,6 +18,7 @@ import harness
 import kafka_wire
 import queue_states
 from cluster import ClusterCase
+from console_actions import ALLOW, act
 from console_case import AUTH, BLOCKS, HOSTILE, RECORDS, ConsoleRequests, InBrowser, produce, rows
 from grpc_client import Client, pb
 
@@ -34,6 +35,21 @@ EVENTS = "Array.from(document.querySelectorAll('#events summary > :last-child'),
 
 
 class Data(ConsoleRequests, harness.TestCase):
+    def test_a_change_of_one_rate_keeps_the_others(self):
+        node = self.node(sets=[ALLOW]).start()
+        rates = {
+            "producer_byte_rate": 1000,
+            "consumer_byte_rate": 2000,
+            "request_percentage": 30,
+            "controller_mutation_rate": 4,
+        }
+
+        for change in dict(rates), *({key: 2 * rate} for key, rate in rates.items()):
+            self.assertEqual(act(node, "quota_set", {"name": "app", "of_client_id": 1, **change})[0], 200)
+            rates |= change
+            stored = json.loads(act(node, "quotas", {}, method="GET")[1])["rows"]
+            self.assertEqual(stored, [["app", True, *rates.values()]])
+
     def test_answers(self):
         node = self.node().start()
         self.cli(node, "topic", "create", "--name", "orders", "--partitions", "2")

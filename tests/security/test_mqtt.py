@@ -457,6 +457,16 @@ class Retained(MqttCase):
         self.broker.start()
         self.assertEqual(self.retained("#"), {"t": b"3", "t/b/c": b"4", "t/ab": b"5"})
 
+    def test_a_filter_gets_all_its_messages_after_a_long_replay_of_another(self):
+        self.begin()
+        many = [f"t/z/{i:04}" for i in range(1100)]  # a replay pauses after 1,000
+        self.exchange(self.connected(), b"".join(map(retain, ["t/a", *many])), puback(1) * (1 + len(many)))
+
+        client = self.connected()
+        self.exchange(client, subscribe("t/z/#", "t/a"), suback(GRANTED, GRANTED))
+        self.receives(client, b"".join(publish(name, flags=RETAIN) for name in many))
+        self.assertEqual(packet(*client.next(PING)), publish("t/a", flags=RETAIN))
+
     def test_the_topic_can_be_tuned_and_deleted(self):
         self.begin()
         self.exchange(self.connected(), retain("t/a") + retain("t/b"), puback(1) * 2)
