@@ -138,7 +138,7 @@ if [ "$target" = analyze ]; then
     check "static analyzer" tidy '' '(^|/)tests/|^(bench|programs/conformance)/' # the sanitizers watch these
 else
     check "clang-format" format
-    check "layers, self test" /usr/bin/python3 tools/check_layers.py --self-test
+    check "layers, self test" env -u GIT_DIR -u GIT_WORK_TREE /usr/bin/python3 tools/check_layers.py --self-test
     check "layers" /usr/bin/python3 tools/check_layers.py
     check "house rules, self test" /usr/bin/python3 tools/check_tidy.py --self-test
     check "house rules" /usr/bin/python3 tools/check_tidy.py "$build"
