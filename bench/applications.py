@@ -306,7 +306,7 @@ def write_lasting(results, facts):
         "<!-- written by bench/applications.py, loads that last -->",
         "## Loads that last",
         LASTING_SETTINGS,
-        "[Performance](../docs/PERFORMANCE.md#loads-that-last) has the figures. This is what the machine did meanwhile:",
+        "docs/PERFORMANCE.md has the figures. This is what the machine did meanwhile:",
         table.markdown(*page.lasting_table(rows, LASTING_MACHINE)),
         measured,
         "<!-- end of the loads that last -->",
@@ -354,7 +354,7 @@ def arguments():
     parser.add_argument(
         "--write",
         action="store_true",
-        help="merge into bench/results.json; write bench/RESULTS.md and docs/PERFORMANCE.md",
+        help="merge into bench/results.json; write BUILD/RESULTS.md and docs/PERFORMANCE.md",
     )
 
     lasting = parser.add_argument_group("loads that last", LASTING_SETTINGS)

@@ -5,7 +5,7 @@ Three brokers and their clients on this machine, a load of records of 1 KB with 
 each round a second producer that sends a record to one partition every 2 ms. The figure is the longest time from the
 moment when a record was due to its acknowledgement, which contains the time from the last acknowledgement before the
 failure to the first one after it. A record that is refused ends the benchmark. STREAMIT_BUILD says which programs are
-used. With --write the table goes into bench/RESULTS.md, between its marks.
+used. With --write the table goes into BUILD/RESULTS.md, between its marks.
 """
 
 import argparse
@@ -262,7 +262,7 @@ def main():
         help="afterwards, produce at an unlimited rate for N seconds without a failure",
     )
     parser.add_argument("--dir", help="folder on the disk in question")
-    parser.add_argument("--write", action="store_true", help="into bench/RESULTS.md")
+    parser.add_argument("--write", action="store_true", help="into BUILD/RESULTS.md")
     options = parser.parse_args()
     folder = tempfile.mkdtemp(prefix="streamit-bench-", dir=options.dir)
     facts, before, own, begin = measure.machine(folder), measure.busy_s(), measure.own_s(), time.monotonic()

@@ -30,6 +30,11 @@ PF_KTHREAD = 0x200000  # in the flags of /proc/PID/stat
 RUN_S = 90  # of any one process
 # For nodes that stand beside peers and bare programs which sync nothing. durable.py measures the default, `commit`.
 ONROLL = ("broker.flush_policy=onroll",)
+RESULTS_HEAD = """# Results of the benchmarks
+
+docs/PERFORMANCE.md is the short version, and bench/README.md describes the columns. 1 KB is 1,024 bytes; 1 MB/s is a
+million bytes per second. The figures have `flush.policy=onroll` unless they name another one.
+"""
 
 
 class Failure(Exception):
@@ -369,10 +374,9 @@ def machine(folder):
 
 
 def write_section(new):
-    """Into RESULTS.md, between its marks."""
-    path = os.path.join(HERE, "RESULTS.md")
-    with open(path, encoding="utf-8") as file:
-        text = file.read()
+    """Into RESULTS.md of the build folder, between its marks."""
+    path = os.path.join(harness.BUILD, "RESULTS.md")
+    text = harness.read(path).decode() if os.path.exists(path) else RESULTS_HEAD
     with open(path, "w", encoding="utf-8") as file:
         file.write(table.put(text, new))
 

@@ -77,8 +77,9 @@ quotient of two cells.
 ## The default flush policy
 
 One node of StreamIt with `flush.policy=commit`, beside a Kafka that syncs nothing. For the slow disk, a library adds
-2 ms to each sync. At a fixed rate, the client is that of [Many partitions](#many-partitions), and the topic has 100
-partitions unless the row says otherwise. CPU time is that of the server's threads, without the kernel's write-back.
+2 ms to each sync. At a fixed rate, franz-go sends records with random keys to a group of four consumers, and the topic
+has 100 partitions unless the row says otherwise. CPU time is that of the server's threads, without the kernel's
+write-back.
 The bare program has no network; it syncs after each batch, or after as many as the client has in flight.
 
 {durable}
@@ -102,8 +103,7 @@ A star means that every round was disturbed. `bench/run.py build --rows durable 
 
 - **To Kafka:** three JVMs and a client compete for the same cores. Expect Kafka to do much better on three machines.
   Its failover is mostly a session timeout of 9 s, which you can lower. StreamIt sees the closed connections of a killed
-  process at once; it needs a timeout too when a machine fails. The figures from before 2027-01-04 are of StreamIt 0.4
-  and 0.5, and one of our settings adds about 0.04 cores for each node to Kafka's CPU time in them.
+  process at once; it needs a timeout too when a machine fails.
 - **To NATS and Redis:** they get a command for each record, over one connection, from a small client of ours. The
   others get batches. On some days, the whole machine stalls for over 10 ms during the loads of Redis. That makes its
   p99 several times longer.
@@ -112,13 +112,13 @@ A star means that every round was disturbed. `bench/run.py build --rows durable 
 - **To all:** a load lasts a few seconds at most, and there is no real network. On a virtual machine, the host can stop
   the CPUs for milliseconds, and tail latencies then differ several times between rounds. Trust factors, not percents.
 
-{applications}{lasting}{tools}{capacity}{queues}## Repeat it
+{applications}{lasting}{tools}{capacity}{queues}{services}## Repeat it
 
     make bench BENCH_ARGS='--rows figures'
 
-This takes about eight minutes and rewrites this page. [All results](../bench/RESULTS.md) have the spread of the rounds,
-the disturbed rounds, bare programs, and the figures of other features. [The method](../bench/README.md) has the
-details. To measure your own cluster, see `streamit bench --help`.
+This takes about eight minutes and rewrites this page. It also writes `build/RESULTS.md`, with the spread of the rounds,
+the disturbed rounds and bare programs; `bench/results.json` keeps every round. [bench/README.md](../bench/README.md)
+lists the benchmarks of other features. To measure your own cluster, see `streamit bench --help`.
 """
 APPLICATIONS_TEXT = """## Many partitions
 
@@ -146,7 +146,7 @@ also reads the topic from its start, from the disk.
 
 Latency runs from the scheduled send until the group has the record. All nodes and the client share the cores and one
 disk, so three nodes write 120 MB/s to it. Each load is one round. Do not rely on a disturbed one:
-[all results](../bench/RESULTS.md#loads-that-last) show what disturbed it.
+`build/RESULTS.md` shows what disturbed it.
 `bench/applications.py build --lasting --write` repeats this.
 {measured}
 
@@ -197,6 +197,34 @@ client.
 
 A star means that Kafka was still compiling its code. `bench/queues.py build --write` repeats this. Measured on
 {when:.10}, at commit {commit}.
+
+"""
+# Entry of report.py in the results: title, script, and what all its loads have in common.
+SERVICES = {
+    "http": (
+        "Records over HTTP",
+        "http_posts.py",
+        "wrk posts single records of 100 B. A figure is a median of 3 rounds.",
+    ),
+    "schemas": (
+        "The schema registry",
+        "schemas.py",
+        "The schemas are Avro records with ten fields. wrk has 50 connections.",
+    ),
+    "mqtt": (
+        "MQTT",
+        "mqtt.py",
+        "Messages have 100 B, QoS 1 and no subscriber, so only StreamIt stores them. A figure is a median of 3 rounds.",
+    ),
+}
+SERVICE_TEXT = """## {title}
+
+{settings}
+
+{table}
+
+`bench/{script} --write` repeats this.
+{measured}
 
 """
 
@@ -394,6 +422,30 @@ def durable_text(results):
     return text + measured(facts)
 
 
+def report_table(entry):
+    """The lines and the head of a table, from an entry of report.py."""
+    lines = [
+        ["" if i else part["settings"], figure, f"{table.number(value)} {unit}".rstrip()]
+        for part in entry["rows"].values()
+        for i, (figure, value, unit) in enumerate(part["figures"])
+    ]
+    return lines, ["load", "figure", "value"]
+
+
+def services_text(results):
+    return "".join(
+        SERVICE_TEXT.format(
+            title=title,
+            settings=settings,
+            table=table.markdown(*report_table(results[name])),
+            script=script,
+            measured=measured(results[name]["facts"]),
+        )
+        for name, (title, script, settings) in SERVICES.items()
+        if name in results
+    )
+
+
 def text(results):
     lines = []
     for title, unit, group, metric, _ in LINES:
@@ -411,6 +463,7 @@ def text(results):
         tools=tools_text(results),
         capacity=capacity_text(results),
         queues=queues_text(**results[QUEUES]) if QUEUES in results else "",
+        services=services_text(results),
     )
 
 

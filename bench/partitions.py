@@ -13,7 +13,7 @@ Each partition has three replicas and a record. Columns:
     in sync    from the restart of the broker until all replicas are in sync
     idle       CPU of the busiest broker, in percent of a core; memory: MB that are anonymous
 
-With --write the table goes into bench/RESULTS.md, between its marks.
+With --write the table goes into BUILD/RESULTS.md, between its marks.
 """
 
 import argparse
@@ -131,7 +131,7 @@ def main():
     parser.add_argument("--idle-s", type=float, default=3)
     parser.add_argument("--dir", help="where the data folders are made")
     parser.add_argument("--keep", action="store_true", help="keep the folders, for their logs")
-    parser.add_argument("--write", action="store_true", help="into bench/RESULTS.md")
+    parser.add_argument("--write", action="store_true", help="into BUILD/RESULTS.md")
     args = parser.parse_args()
     folder = tempfile.mkdtemp(prefix="partitions.", dir=args.dir)
     cluster = Cluster(folder)

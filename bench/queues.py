@@ -362,7 +362,7 @@ def arguments():
     parser.add_argument(
         "--write",
         action="store_true",
-        help="merge into bench/results.json; write bench/RESULTS.md and docs/PERFORMANCE.md",
+        help="merge into bench/results.json; write BUILD/RESULTS.md and docs/PERFORMANCE.md",
     )
     options = parser.parse_args()
     if not set(options.rows) <= ROWS.keys():

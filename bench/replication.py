@@ -266,7 +266,7 @@ def arguments():
     parser.add_argument("--threads", action="store_true", help="also print what each thread uses in a second")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="an option for all nodes")
     parser.add_argument("--dir", help="make the data folder here: which disk is measured")
-    parser.add_argument("--write", action="store_true", help="merge into bench/results.json and bench/RESULTS.md")
+    parser.add_argument("--write", action="store_true", help="merge into bench/results.json and BUILD/RESULTS.md")
 
     options = parser.parse_args()
     if os.path.abspath(options.new) != harness.BUILD:

@@ -4,6 +4,7 @@ import argparse
 import contextlib
 
 import measure
+import page
 import run
 import table
 
@@ -14,7 +15,7 @@ def parser(description):
         description=description, formatter_class=argparse.RawDescriptionHelpFormatter, allow_abbrev=False
     )
     parser.add_argument("--dir", help="make the data folder here: which disk is measured")
-    parser.add_argument("--write", action="store_true", help="merge into bench/results.json and bench/RESULTS.md")
+    parser.add_argument("--write", action="store_true", help="merge into bench/results.json and BUILD/RESULTS.md")
     return parser
 
 
@@ -43,9 +44,4 @@ class Report:
         entry = run.stored(self.name, {"facts": {}, "rows": {}})
         entry["facts"][name], entry["rows"][name] = self.facts, part
 
-        lines = [
-            ["" if i else each["settings"], figure, f"{table.number(value)} {unit}".rstrip()]
-            for each in entry["rows"].values()
-            for i, (figure, value, unit) in enumerate(each["figures"])
-        ]
-        run.publish(self.name, self.title, self.settings, lines, ["load", "figure", "value"], entry)
+        run.publish(self.name, self.title, self.settings, *page.report_table(entry), entry)

@@ -199,9 +199,9 @@ def stored(name, default):
 
 
 def publish(name, title, settings, lines, head, entry):
-    """Write the entry of another script into results.json, and its table into RESULTS.md. entry["facts"] has
+    """Write the entry of another script into results.json, and rewrite the documents. entry["facts"] has
     measure.machine() for each of its rows."""
-    merge(RESULTS, {name: entry})
+    page.write(merge(RESULTS, {name: entry}))
     parts = [f"## {title}", settings, table.markdown(lines, head), page.measured(entry["facts"])]
     marks = f"<!-- {name}: written by bench/{os.path.basename(sys.argv[0])} -->", f"<!-- end of {name} -->"
     measure.write_section("\n\n".join([marks[0], *parts, marks[1]]) + "\n")
@@ -239,7 +239,7 @@ def arguments():
     parser.add_argument(
         "--write",
         action="store_true",
-        help="merge into bench/results.json; write bench/RESULTS.md and docs/PERFORMANCE.md",
+        help="merge into bench/results.json; write BUILD/RESULTS.md and docs/PERFORMANCE.md",
     )
     parser.add_argument("--json", metavar="FILE", help="merge every value of every round into this file")
     perf = parser.add_mutually_exclusive_group()

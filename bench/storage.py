@@ -2,7 +2,7 @@
 """Figures of the storage engine alone, each beside the bare loop that it cannot beat: bench/storage.py BUILD [OPTIONS].
 
 The program bench/storage makes one round; its sides take turns within it. Ratios are taken round by round, then their
-median, so that the state of the disk cancels out. With --write the table goes into bench/RESULTS.md, between its marks.
+median, so that the state of the disk cancels out. With --write the table goes into BUILD/RESULTS.md, between its marks.
 """
 
 import argparse
@@ -169,7 +169,7 @@ def main():
     parser.add_argument("--dir", help="folder on the disk in question")
     parser.add_argument("--quick", action="store_true", help="small numbers, which mean nothing")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="an option of storage_mmap")
-    parser.add_argument("--write", action="store_true", help="into bench/RESULTS.md")
+    parser.add_argument("--write", action="store_true", help="into BUILD/RESULTS.md")
     options = parser.parse_args()
     counts = (16, 16, 20) if options.quick else (512, 400, 10000)
     folder = tempfile.mkdtemp(prefix="streamit-bench-", dir=options.dir)

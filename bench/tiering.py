@@ -458,7 +458,7 @@ def arguments():
     ):
         parser.add_argument(f"--{name}", type=type(default), default=default, help=f"{text} (default: {default})")
     parser.add_argument("--dir", default=tempfile.gettempdir(), help="folder for the data of the nodes")
-    parser.add_argument("--write", action="store_true", help="into bench/RESULTS.md")
+    parser.add_argument("--write", action="store_true", help="into BUILD/RESULTS.md")
     args = parser.parse_args()
     if unknown := set(args.figures) - {figure.__name__ for figure, *_ in FIGURES}:
         parser.error(f"unknown figure: {', '.join(sorted(unknown))}")

@@ -168,7 +168,8 @@ class Arithmetic(unittest.TestCase):
             results.write_text('{"another": 555}')
             document.write_text("666")
             stack.enter_context(mock.patch.object(run, "RESULTS", results))
-            stack.enter_context(mock.patch.object(measure, "HERE", folder))
+            stack.enter_context(mock.patch.object(measure.harness, "BUILD", folder))
+            stack.enter_context(mock.patch.object(page, "write"))
             stack.enter_context(contextlib.redirect_stdout(io.StringIO()))
 
             for part, value, write in ("a", 111, True), ("b", 222, True), ("a", 333, True), ("b", 444, False):
@@ -178,6 +179,10 @@ class Arithmetic(unittest.TestCase):
 
             self.assertEqual(re.findall(r"^666|\d+ MB", document.read_text()), ["666", "333 MB", "222 MB"])
             self.assertEqual(json.loads(results.read_text())["another"], 555)
+
+    def test_the_page_is_that_of_the_stored_results(self):
+        results = json.loads(pathlib.Path(run.RESULTS).read_text())
+        self.assertEqual(pathlib.Path(measure.ROOT, "docs", "PERFORMANCE.md").read_text(), page.text(results))
 
     def test_each_load_that_lasts_has_its_own_commit_and_mark(self):
         facts = {load: {"when": "Monday", "commit": commit, "machine": "m"} for load, commit in zip("abc", "211")}
