@@ -28,7 +28,8 @@ add_subdirectory(tests)
 # the work.
 get_property(streamit_plugins GLOBAL PROPERTY STREAMIT_PLUGINS)
 add_custom_target(node DEPENDS streamitd ${streamit_plugins})
-add_custom_target(programs DEPENDS node streamit streamit_client streamit_batch streamit_engine streamit-conform streamit_manuals)
+add_custom_target(programs DEPENDS node streamit streamit_client streamit_batch streamit_engine streamit-conform streamit_manuals
+  streamit_configuration)
 if(TARGET streamit-mirror)
   add_dependencies(programs streamit-mirror)
 endif()

@@ -1,13 +1,15 @@
 /* config_doc.c -- generates CONFIGURATION.md and etc/reference.cfg from the option tables.
  *
- *     config_doc markdown PLUGIN_DIR             print the document
+ *     config_doc markdown PLUGIN_DIR             print the document, for the site and the packages
+ *     config_doc summary PLUGIN_DIR              print its short form, for the source tree
  *     config_doc reference PLUGIN_DIR            print the configuration
- *     config_doc markdown PLUGIN_DIR --check F   if F differs, print the first such line and exit 1
+ *     config_doc summary PLUGIN_DIR --check F    if F differs, print the first such line and exit 1
  *     config_doc keys                            print the settings for the completion of the CLI
  *
  * The output covers the options of the kernel, the broker, and every plugin in the folder, sorted
  * by file name. The document has two parts, for operators and internal. No list says where an
- * option belongs: see is_internal.
+ * option belongs: see is_internal. The short form has the same headings, so that links work with
+ * both. It only names the options, because etc/reference.cfg describes them in the tree.
  */
 #include <ctype.h>
 #include <dirent.h>
@@ -30,6 +32,7 @@
 struct doc {
     FILE *out;
     bool reference;
+    bool summary;
     bool internal; /* the part with the internal options is being written */
     char *guides;  /* the text of all operator_files */
 };
@@ -219,6 +222,14 @@ static void default_cell(FILE *out, const char *def, const char *unit)
     fputc('`', out);
 }
 
+static bool has_range(const struct sti_option *opt)
+{
+    if (opt->type == STI_OPT_ENUM) {
+        return true;
+    }
+    return is_bounded(opt) && (opt->type == STI_OPT_INT || opt->max > 0);
+}
+
 static void range_cell(FILE *out, const struct sti_option *opt)
 {
     if (opt->type == STI_OPT_ENUM) {
@@ -228,7 +239,7 @@ static void range_cell(FILE *out, const struct sti_option *opt)
         return;
     }
 
-    if (is_bounded(opt) && (opt->type == STI_OPT_INT || opt->max > 0)) {
+    if (has_range(opt)) {
         range(out, opt->min, opt->max, opt->unit);
         if (opt->type == STI_OPT_STRING) {
             fputs(" characters", out);
@@ -238,6 +249,11 @@ static void range_cell(FILE *out, const struct sti_option *opt)
 
 /* What an option needs that is not reloadable, in the section that is being written. */
 static const char *fixed_word = "restart";
+
+static const char *change_word(const struct sti_option *opt)
+{
+    return (opt->flags & STI_OPT_RELOADABLE) != 0 ? "reload" : fixed_word;
+}
 
 static void markdown_row(FILE *out, const struct sti_option *opt)
 {
@@ -256,7 +272,7 @@ static void markdown_row(FILE *out, const struct sti_option *opt)
 
     fputs(" | ", out);
     range_cell(out, opt);
-    fprintf(out, " | %s | ", (opt->flags & STI_OPT_RELOADABLE) != 0 ? "reload" : fixed_word);
+    fprintf(out, " | %s | ", change_word(opt));
     cell(out, opt->help);
     fputs((opt->flags & STI_OPT_ROOT) != 0 ? " Stands at the top of the file, beside the groups."
                                            : "",
@@ -284,6 +300,26 @@ static void markdown_groups(FILE *out, const struct sti_option *const *table)
     }
 }
 
+/* Print the names of the options that are not internal, as one paragraph. */
+static void summary_names(const struct doc *doc, const struct sti_option *const *table)
+{
+    int column = fprintf(doc->out, "Options:");
+    const char *comma = "";
+
+    for (size_t i = 0; table[i] != NULL; i++) {
+        if (table[i]->type == STI_OPT_PLACE || is_internal(doc, table[i])) {
+            continue;
+        }
+
+        int width = (int)strlen(table[i]->key) + (int)strlen(", ``,");
+        bool wraps = column + width > PROSE_WIDTH;
+        int len = fprintf(doc->out, "%s%c`%s`", comma, wraps ? '\n' : ' ', table[i]->key);
+        column = wraps ? len : column + len;
+        comma = ",";
+    }
+    fputs(".\n", doc->out);
+}
+
 /* Print those options of a section that belong to the current part of the document. */
 static void markdown_section(const struct doc *doc, const char *title, const char *text,
                              const struct sti_option *const *table)
@@ -295,7 +331,10 @@ static void markdown_section(const struct doc *doc, const char *title, const cha
     }
 
     if (!doc->internal) {
-        fprintf(out, "## %s\n\n%s\n\n", title, text);
+        fprintf(out, "## %s\n\n", title);
+        if (!doc->summary) {
+            fprintf(out, "%s\n\n", text);
+        }
         if (shown == 0) {
             fputs(total == 0 ? "No options.\n\n" : "Only internal options.\n\n", out);
         }
@@ -306,10 +345,14 @@ static void markdown_section(const struct doc *doc, const char *title, const cha
         return;
     }
 
-    fputs(table_head, out);
-    for (size_t i = 0; i < total; i++) {
-        if (is_internal(doc, table[i]) == doc->internal) {
-            markdown_row(out, table[i]);
+    if (doc->summary) {
+        summary_names(doc, table);
+    } else {
+        fputs(table_head, out);
+        for (size_t i = 0; i < total; i++) {
+            if (is_internal(doc, table[i]) == doc->internal) {
+                markdown_row(out, table[i]);
+            }
         }
     }
     fputc('\n', out);
@@ -319,15 +362,27 @@ static void markdown_section(const struct doc *doc, const char *title, const cha
     }
 }
 
-static void markdown_head(FILE *out)
+static void markdown_head(const struct doc *doc)
 {
+    FILE *out = doc->out;
+
+    fputs("# Configuration\n\n", out);
+    if (doc->summary) {
+        prose(out, "This page names the options of a node, and describes every "
+                   "[setting of a topic](#settings-of-a-topic). "
+                   "**[etc/reference.cfg](../../etc/reference.cfg) describes each option**, with "
+                   "its default and range. On the site (`make docs`) and in the packages, this "
+                   "page has those descriptions too. Both are generated from the code.\n\n");
+    } else {
+        prose(out, "Every option of a node, and every [setting of a topic](#settings-of-a-topic). "
+                   "`etc/reference.cfg` has all options with their defaults. This page is "
+                   "generated from the code. It begins with what an operator sets, and ends with "
+                   "[internal options](#internal-may-change).\n\n");
+    }
+
     prose(
         out,
-        "# Configuration\n\n"
-        "Every option of a node, and every [setting of a topic](#settings-of-a-topic). "
-        "`etc/reference.cfg` has all options with their defaults, `etc/standalone.cfg` is an "
-        "example to start from. This page is generated from the code. It begins with what an "
-        "operator sets, and ends with [internal options](#internal-may-change).\n\n"
+        "`etc/standalone.cfg` is an example to start from. A file has this form:\n\n"
         "    node: { data_dir = \"data\"; };\n"
         "    broker: { retention_ms = \"3d\"; };                 # for topics without a value of "
         "their own\n"
@@ -342,8 +397,8 @@ static void markdown_head(FILE *out)
         "(powers of 1,000); `unlimited`, if there is no highest value. A "
         "number without a unit is in the unit at the end of the option's name (`_ms`), or in "
         "bytes.\n"
-        "- **Changes**: edit the file, and run `streamit reload` or send SIGHUP. The column "
-        "\"changes with\" says what happens. \"reload\": the "
+        "- **Changes**: edit the file, and run `streamit reload` or send SIGHUP. Each option "
+        "says what it \"changes with\". \"reload\": the "
         "option takes effect. \"new instance\": the reload [replaces the "
         "instance](../guides/swapping-plugins.md). \"restart\": it waits for a restart.\n"
         "- **Secrets**: any string, number, boolean or word, also with `--set`, and any string of "
@@ -537,13 +592,26 @@ static void reference_table(FILE *out, const struct sti_option *opt, const char 
     fputs(" } );\n", out);
 }
 
+/* Print the meaning of an option, its range, and what a change needs. */
+static void reference_comment(FILE *out, const struct sti_option *opt, const char *indent)
+{
+    fprintf(out, "%s# %s%s\n%s# (", indent, opt->help,
+            (opt->flags & STI_OPT_SECRET) != 0 ? " Never printed." : "", indent);
+
+    if (has_range(opt)) {
+        range_cell(out, opt);
+        fputs("; ", out);
+    }
+    fprintf(out, "changes with %s)\n", change_word(opt));
+}
+
 static void reference_option(FILE *out, const struct sti_option *opt, const char *indent)
 {
     if ((opt->flags & STI_OPT_ROOT) != 0) {
         return; /* reference_roots prints this option */
     }
 
-    fprintf(out, "%s# %s\n", indent, opt->help);
+    reference_comment(out, opt, indent);
     if (opt->type == STI_OPT_TABLE) {
         reference_table(out, opt, indent);
         return;
@@ -694,6 +762,11 @@ static int markdown_internal(struct doc *doc, const char *dir)
           "These options tune the implementation, and no guide needs them. Keep their defaults "
           "unless a message of the node names one. A later release may change or retire them.\n\n");
 
+    if (doc->summary) {
+        prose(doc->out, "They are those of `etc/reference.cfg` that this page does not name.\n");
+        return 0;
+    }
+
     doc->internal = true;
     fixed_word = "restart";
     section(doc, "node", "", kernel_node_options, false);
@@ -706,11 +779,11 @@ static int generate(struct doc *doc, const char *dir)
     if (doc->reference) {
         fputs("# All options with their defaults, generated from the option tables (ninja -C build "
               "docs).\n"
-              "# Ranges and units: docs/reference/CONFIGURATION.md. A node needs only a few "
+              "# Units: docs/reference/CONFIGURATION.md. A node needs only a few "
               "of these lines.\n\n",
               doc->out);
     } else {
-        markdown_head(doc->out);
+        markdown_head(doc);
     }
 
     section(doc, "node", "The node itself: identity, data folder, threads, log.",
@@ -798,15 +871,17 @@ int main(int argc, char **argv)
     }
 
     bool check = argc == 5 && strcmp(argv[3], "--check") == 0;
-    bool has_arguments = argc == 3 || check;
-    if (!has_arguments || (strcmp(argv[1], "markdown") != 0 && strcmp(argv[1], "reference") != 0)) {
-        fputs("usage: config_doc markdown|reference PLUGIN_DIR [--check FILE]\n", stderr);
+    const char *form = argc == 3 || check ? argv[1] : "";
+    struct doc doc = {.reference = strcmp(form, "reference") == 0,
+                      .summary = strcmp(form, "summary") == 0};
+    if (!doc.reference && !doc.summary && strcmp(form, "markdown") != 0) {
+        fputs("usage: config_doc markdown|summary|reference PLUGIN_DIR [--check FILE]\n", stderr);
         return 2;
     }
 
     char *text = NULL;
     size_t size = 0;
-    struct doc doc = {.out = open_memstream(&text, &size), .reference = argv[1][0] == 'r'};
+    doc.out = open_memstream(&text, &size);
     if (doc.out == NULL) {
         perror("config_doc");
         return 1;

@@ -13,6 +13,7 @@ rm -rf "$build/deb"
 mkdir -p "$work/docs"
 cp -R "$root/deploy/debian" "$work/debian"
 cp -R "$root"/docs/*.md "$root/docs/guides" "$root/docs/reference" "$root/docs/internals" "$root/CHANGELOG.md" "$work/docs"
+cp "$build/tools/CONFIGURATION.md" "$work/docs/reference"
 cp -RL "$root/etc" "$root/deploy/helm" "$root/deploy/prometheus" "$root/deploy/grafana" "$work/"
 cat > "$work/debian/changelog" <<END
 streamit ($version) unstable; urgency=medium

@@ -86,6 +86,8 @@ class Author(harness.TestCase):
             "engine.h",
         ):
             self.one(name)
+        with open(self.one("CONFIGURATION.md"), encoding="utf-8") as file:
+            self.assertIn("| `node_id` |", file.read(), "the installed page describes each option")
         self.assertLessEqual(
             {"broker1.cfg", "broker2.cfg", "broker3.cfg"},
             set(os.listdir(os.path.join(self.prefix, "share/streamit/etc"))),

@@ -156,7 +156,7 @@ class Names(unittest.TestCase):
                     "broker.id",
                     "broker.h",
                 ):  # Kafka's, a header
-                    exists = f"| `{option}` |" in sections.get(
+                    exists = f"`{option}`" in sections.get(
                         section, sections["plugins.transport_grpc"]
                     )  # other names: listeners
                 elif re.match(r"(retention|segment|flush|cleanup|min|message|delete|unclean)\.", name):

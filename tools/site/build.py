@@ -103,7 +103,7 @@ class CommonMark(mkdocs.plugins.BasePlugin):
 
 
 def copy_linked(root, source):
-    """Copy README.md and all that it leads to. A missing file is left out, and `check` then reports its links."""
+    """Copy README.md and all that it leads to, unless `source` has it. `check` reports the links to a missing file."""
     waiting = ["README.md", INDEX]
     while waiting:
         name = Path(os.path.normpath(waiting.pop()))
@@ -206,6 +206,10 @@ def main():
         source = Path(folder)
         (source / "api").mkdir()
         references.write(build, source / "api")
+
+        # The full form of this page takes the place of the short one in the tree.
+        (source / "docs/reference").mkdir(parents=True)
+        shutil.copy(build / "tools/CONFIGURATION.md", source / "docs/reference")
         errors = build_site(references.ROOT, source, out)
 
     for line in errors:

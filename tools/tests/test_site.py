@@ -54,6 +54,10 @@ class WholeSite(unittest.TestCase):
         self.assertEqual(guides - {entry["location"] for entry in entries}, set())
         self.assertIn("Check a batch.", (self.out / "api/c/structsti__validator.html").read_text("utf-8"))
 
+    def test_the_options_are_described(self):
+        page = (self.out / "docs/reference/CONFIGURATION.html").read_text("utf-8")
+        self.assertIn("<td><code>node_id</code></td>", page)
+
     def test_each_plugin_has_a_page(self):
         folders = {path.parent.name for path in ROOT.glob("plugins/*/CMakeLists.txt")}
         self.assertGreater(len(folders), 20)
