@@ -26,7 +26,7 @@ PASSWORD = "a-secret-password"
 
 @contextlib.contextmanager
 def judged(client, what, version=kafka_java.VERSION):
-    """Records the result of a block or a method in the compatibility table."""
+    """Records the result of a block or a method in the compatibility page."""
     try:
         yield
     except unittest.SkipTest:
