@@ -46,7 +46,7 @@ HEADINGS = [
     "How to test",
 ]
 NEEDED = ["Purpose", "How to test"]
-MARKDOWN_WORDS_LIMIT = 185_000
+MARKDOWN_WORDS_LIMIT = 150_000
 SOURCE = (".c", ".h")
 TEXT = (".c", ".cc", ".h", ".py", ".sh", ".md", ".txt", ".cmake", ".yml", ".cfg", ".proto")
 

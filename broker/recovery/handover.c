@@ -18,7 +18,7 @@
 enum {
     ALONE_CHECKS = 3 * BROKER_CHECKS_PER_SESSION / 2,
     /* A follower that has restarted must open its log before it can fetch. But it may not reach
-     * this node either, and the cluster guide allows ten sessions for a return and a handover. */
+     * this node either, and OPERATIONS.md allows ten sessions for a return and a handover. */
     RESTART_CHECKS = 7 * BROKER_CHECKS_PER_SESSION,
     /* A follower that fetches other partitions may only be slow. */
     PATIENT_CHECKS = 15 * BROKER_CHECKS_PER_SESSION,

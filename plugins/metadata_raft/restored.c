@@ -302,7 +302,7 @@ static void report_contradiction(struct quorum *quorum)
     const char *reason =
         "the leader of the cluster's metadata lacks changes that this node has committed, "
         "probably because a node was restored from a snapshot; do not restart this node before "
-        "you have read \"The metadata has diverged\" in docs/guides/cluster.md";
+        "you have read \"The metadata has diverged\" in docs/reference/OPERATIONS.md";
 
     quorum->starts.alarmed = true;
     quorum->host->health(quorum->host->ctx, "membership", STI_HEALTH_NOT_READY, reason);

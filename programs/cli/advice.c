@@ -48,10 +48,10 @@ const struct advice advice[] = {
      "clears this finding."},
     {"offline_partitions", true, "This node stores no new records in these partitions.",
      "The log event partition_offline has the reason. See \"When a write fails\" and \"When stored "
-     "data is corrupt\" in docs/guides/operators.md."},
+     "data is corrupt\" in docs/reference/OPERATIONS.md."},
     {"orphaned_topics", true, "Clients cannot read these topics. The node keeps their records.",
      "Restore the metadata from a newer backup, or delete their folders. See \"Topics that the "
-     "metadata has lost\" in docs/guides/operators.md."},
+     "metadata has lost\" in docs/reference/OPERATIONS.md."},
     {"metadata_behind", true, "The node does not learn of new leaders and topics.",
      "Check its load, and the disk or volume of node.data_dir."},
     {"followers_lost", true, "Other nodes lead its partitions, and its replicas may fall behind.",
@@ -141,14 +141,14 @@ const struct advice advice[] = {
      "Records that are only in the store cannot be read. Nothing is uploaded, so the disks fill.",
      "Check the store, and the address, bucket, prefix or folder and credentials of the plugin "
      "that broker.objects names. All nodes must use the same store. See "
-     "docs/guides/tiered-storage.md."},
+     "\"When the object store fails\" in docs/reference/OPERATIONS.md."},
     {"remote_upload", true, "Records that are not uploaded stay on the disks, which can fill.",
      "Check the store, and that the node may write to it. The node keeps trying; "
-     "`streamit topic upload T` shows the error. See docs/guides/tiered-storage.md."},
+     "`streamit topic upload T` shows the error. See docs/reference/OPERATIONS.md."},
     {"remote_data", true, "Consumers of the topic cannot read these records.",
      "`streamit topic verify-remote T --records` names the offsets. Put the objects back from a "
      "backup, or give the records up with `streamit topic delete-records`. This is shown for an "
-     "hour. See docs/guides/tiered-storage.md."},
+     "hour. See \"A corrupt object\" in docs/reference/OPERATIONS.md."},
     {"remote_set_aside", true,
      "The topic works, but the store may have records that its consumers do not get.",
      "Delete nothing. `streamit topic list-remote T` shows these records under another id. Read "

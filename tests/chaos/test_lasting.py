@@ -1,5 +1,5 @@
 #!/usr/bin/env tests/python
-"""The table of failures in the cluster guide, judged by librdkafka while each failure lasts.
+"""The table of failures in docs/reference/OPERATIONS.md, judged by librdkafka while each failure lasts.
 
 Nodes and clients have their default timeouts. Only with STREAMIT_TEST_FULL=1 does a failure outlast them, and do the
 times of the table count. `sim_cluster --lasting` has many more pairs of failures.
@@ -32,7 +32,7 @@ RETURNS = "a node or a disk returns"
 
 def allowed_wait_s(failure):
     """The column "Kafka clients" of a row of the guide."""
-    guide = harness.read(os.path.join(harness.ROOT, "docs", "guides", "cluster.md")).decode()
+    guide = harness.read(os.path.join(harness.ROOT, "docs", "reference", "OPERATIONS.md")).decode()
     (row,) = [line for line in guide.splitlines() if line.startswith(f"| {failure} |")]
     return int(row.split("|")[4].removesuffix(" s "))
 

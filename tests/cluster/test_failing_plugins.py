@@ -1,5 +1,5 @@
 #!/usr/bin/env tests/python
-"""A plugin that crashes or hangs is named, and the steps of docs/guides/operators.md bring its cluster back."""
+"""A plugin that crashes or hangs is named, and the steps of docs/reference/OPERATIONS.md bring its cluster back."""
 
 import contextlib
 import os

@@ -184,7 +184,7 @@ class Remote(harness.TestCase):
             self.assertIn(self.path("store"), self.fails("UNAVAILABLE", "topic", verb, "orders", "--timeout-ms", "1h"))
         self.assertEqual(self.server.get("/console/records?topic=rest&from=0")[0], 503)
         self.run_cli("topic", "alter", "orders", "--config", "remote.upload.ms=0")  # an upload stays due
-        advised = [self.path("store"), "docs/guides/tiered-storage.md", "topic verify-remote", "topic upload"]
+        advised = [self.path("store"), "When the object store fails", "topic verify-remote", "topic upload"]
         harness.until(
             "doctor has advice",
             lambda: all(map(" ".join(self.run_cli("doctor", status=None).out.split()).count, advised)),

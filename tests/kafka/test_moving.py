@@ -42,6 +42,7 @@ class Moving(mirrors.MirrorCase, java_case.JavaCase):
         self.source = self.enterContext(kafka_java.Kafka(self.folder, SETTINGS))
         self.old, self.new = self.source.kafka, self.three_nodes().kafka
         guide = harness.read(os.path.join(harness.ROOT, "docs", "guides", "moving-from-kafka.md")).decode()
+        guide = guide.partition("\n## A standby cluster\n")[0]
         guide = guide.replace("old:9092", self.old).replace("alpha:8080,beta:8080,gamma:8080", self.brokers.servers)
         self.copy, self.finish = map(shlex.split, re.findall(r"```sh\nstreamit-mirror (.*)", guide))
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env tests/python
-"""The commands of docs/guides/standby.md, and what streamit-mirror does with groups that need care."""
+"""The commands for a standby in docs/guides/moving-from-kafka.md, and what the mirror does with groups that need care."""
 
 import os
 import re
@@ -39,8 +39,8 @@ class StandbyCase(mirror_case.MirrorCommandCase):
 class Guide(StandbyCase):
     def commands(self, heading):
         """The commands of a section, with the addresses of this test."""
-        guide = harness.read(os.path.join(harness.ROOT, "docs", "guides", "standby.md")).decode()
-        text = guide.split(f"\n## {heading}\n")[1].split("\n## ")[0]
+        guide = harness.read(os.path.join(harness.ROOT, "docs", "guides", "moving-from-kafka.md")).decode()
+        text = guide.split(f"\n### {heading}\n")[1].split("\n##")[0]
         for name, node in ("first", self.source), ("standby", self.target):
             text = text.replace(f"{name}:9092", node.kafka).replace(f"{name}:8080", node.server)
         return [shlex.split(line) for line in re.findall(r"^streamit\S* (.*)", text, re.M)]

@@ -32,7 +32,7 @@ function(sim_program name)
 endfunction()
 sim_program(sim_cluster)
 set_source_files_properties(lasting.c PROPERTIES
-  COMPILE_DEFINITIONS "CLUSTER_GUIDE=\"${PROJECT_SOURCE_DIR}/docs/guides/cluster.md\"")
+  COMPILE_DEFINITIONS "FAILURES_PAGE=\"${PROJECT_SOURCE_DIR}/docs/reference/OPERATIONS.md\"")
 
 # loaded.c redirects the same calls in a loaded plugin as the linker does in the program.
 get_target_property(wrapped streamit_virtual_host INTERFACE_LINK_OPTIONS)

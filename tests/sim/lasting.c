@@ -1,9 +1,9 @@
 /* lasting.c -- the scenario --lasting: a fault outlasts the timers of the nodes, and a second one
  * begins during it. Then the machines are fixed one by one, in any order.
  *
- * The clients are judged all that time against the table of failures in the cluster guide: a client
+ * The clients are judged all that time against the table of failures in OPERATIONS.md: a client
  * that `promised_service` covers must not wait longer than the rows of the faults allow together.
- * The times are read from the guide.
+ * The times are read from that guide.
  *
  * The faults stay within the promises of DURABILITY.md: only one machine loses power, unless the
  * topic has flush.policy=commit. So every new leader must have all acknowledged records.
@@ -112,9 +112,9 @@ static bool has(uint32_t set, int32_t node_id)
 /* The pause that a row of the guide allows. It is in the third column. */
 static uint64_t guide_pause_us(const struct sim *sim, const char *row)
 {
-    FILE *guide = fopen(CLUSTER_GUIDE, "r");
+    FILE *guide = fopen(FAILURES_PAGE, "r");
     if (guide == NULL) {
-        sim_fail(sim, "%s cannot be read", CLUSTER_GUIDE);
+        sim_fail(sim, "%s cannot be read", FAILURES_PAGE);
     }
 
     char line[1024], start[128], digits[8] = "";
@@ -127,7 +127,7 @@ static uint64_t guide_pause_us(const struct sim *sim, const char *row)
     (void)fclose(guide);
 
     if (digits[0] == '\0') {
-        sim_fail(sim, "the cluster guide has no time for \"%s\"", row);
+        sim_fail(sim, "OPERATIONS.md has no time for \"%s\"", row);
     }
     return SECONDS(strtoull(digits, NULL, 10));
 }
