@@ -207,6 +207,18 @@ class Links(unittest.TestCase):
         self.assertGreater(len(named), 50)
         self.assertEqual(sorted(row for row in named if not os.path.exists(os.path.join(ROOT, row[1]))), [])
 
+    def test_each_heading_that_a_message_names_exists(self):
+        """Messages say: see "Heading" in docs/page.md. C divides such a text into several strings."""
+        named = {
+            (name, heading, page)
+            for name in sources(".c", ".h", ".js")
+            for heading, page in re.findall(
+                r'"([^"\\\n]+)\\?" in (docs/[\w/-]+\.md)', re.sub(r'(?<!\\)"\n\s*"', "", read(name))
+            )
+        }
+        self.assertGreater(len(named), 10)
+        self.assertEqual([row for row in sorted(named) if f"# {row[1]}\n" not in read(row[2])], [])
+
     def test_each_cited_decision_exists(self):
         cited = {
             (name, page, anchor)
