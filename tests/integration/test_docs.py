@@ -208,7 +208,7 @@ class Links(unittest.TestCase):
         self.assertEqual(sorted(row for row in named if not os.path.exists(os.path.join(ROOT, row[1]))), [])
 
     def test_each_heading_that_a_message_names_exists(self):
-        """Messages say: see "Heading" in docs/page.md. C divides such a text into several strings."""
+        """A message puts a heading in quotes, before its page. C divides such a text into several strings."""
         named = {
             (name, heading, page)
             for name in sources(".c", ".h", ".js")

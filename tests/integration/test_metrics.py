@@ -35,6 +35,7 @@ OPERATOR_FILES = (
     "deploy/prometheus/*.yml",
     "docs/guides/*.md",
     "docs/reference/*.md",
+    "etc/reference.cfg",
     "lib/console/*.c",
     "lib/console/*.js",
 )
