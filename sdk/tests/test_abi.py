@@ -146,7 +146,7 @@ class Gate(harness.TestCase):
         self.assertIn("exists: raise STI_ABI_MINOR", self.gate(sdk, write=True))
         version = self.raise_minor(sdk)
         self.assertIn(f"ABI_HISTORY.md has no section for {version}", self.gate(sdk, write=True))
-        edit(sdk / "ABI_HISTORY.md", "\n## 1.4", f"\n## {version}\n\n## 1.4")
+        (sdk / "ABI_HISTORY.md").write_text(f"# History\n\n## {version}\n")
         self.assertIsNone(self.gate(sdk, write=True))
         self.assertIsNone(self.gate(sdk))
 
