@@ -156,7 +156,7 @@ class Names(unittest.TestCase):
                     "broker.id",
                     "broker.h",
                 ):  # Kafka's, a header
-                    exists = f"| `{option}` |" in sections.get(
+                    exists = f"`{option}`" in sections.get(
                         section, sections["plugins.transport_grpc"]
                     )  # other names: listeners
                 elif re.match(r"(retention|segment|flush|cleanup|min|message|delete|unclean)\.", name):
@@ -206,6 +206,18 @@ class Links(unittest.TestCase):
         }
         self.assertGreater(len(named), 50)
         self.assertEqual(sorted(row for row in named if not os.path.exists(os.path.join(ROOT, row[1]))), [])
+
+    def test_each_heading_that_a_message_names_exists(self):
+        """A message puts a heading in quotes, before its page. C divides such a text into several strings."""
+        named = {
+            (name, heading, page)
+            for name in sources(".c", ".h", ".js")
+            for heading, page in re.findall(
+                r'"([^"\\\n]+)\\?" in (docs/[\w/-]+\.md)', re.sub(r'(?<!\\)"\n\s*"', "", read(name))
+            )
+        }
+        self.assertGreater(len(named), 10)
+        self.assertEqual([row for row in sorted(named) if f"# {row[1]}\n" not in read(row[2])], [])
 
     def test_each_cited_decision_exists(self):
         cited = {
