@@ -260,13 +260,15 @@ struct catalog_move {
 /* Start moving partitions to the given replicas. */
 uint8_t *catalog_encode_reassign(const struct catalog_move *moves, uint32_t count, size_t *len);
 /* Finalize a feature level. `key` has random bits, which become the key of producer IDs if the
- * level needs one and the cluster has none. */
-uint8_t *catalog_encode_level_and_key(uint32_t level, const uint64_t key[2], size_t *len);
+ * level needs one and the cluster has none.
+ * @param is_new  no node has ever registered with a lower level */
+uint8_t *catalog_encode_level_and_key(uint32_t level, const uint64_t key[2], bool is_new,
+                                      size_t *len);
 /* Finalize a feature level without a key. */
 static inline uint8_t *catalog_encode_level(uint32_t level, size_t *len)
 {
     const uint64_t none[2] = {0, 0};
-    return catalog_encode_level_and_key(level, none, len);
+    return catalog_encode_level_and_key(level, none, false, len);
 }
 
 struct catalog_strings {

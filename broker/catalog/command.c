@@ -444,10 +444,12 @@ uint8_t *catalog_encode_reassign(const struct catalog_move *moves, uint32_t coun
     return data;
 }
 
-uint8_t *catalog_encode_level_and_key(uint32_t level, const uint64_t key[2], size_t *len)
+uint8_t *catalog_encode_level_and_key(uint32_t level, const uint64_t key[2], bool is_new,
+                                      size_t *len)
 {
     Streamit__Internal__FinalizeLevel m = STREAMIT__INTERNAL__FINALIZE_LEVEL__INIT;
     m.level = level;
+    m.is_new = is_new;
     m.producer_key_0 = key[0];
     m.producer_key_1 = key[1];
     return pack(KIND(FINALIZE_LEVEL), &m, 0, len);

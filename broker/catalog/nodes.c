@@ -423,7 +423,7 @@ int catalog_apply_level(struct catalog_image *next, const Streamit__Internal__Fi
 
     bool begins_default_syncs = c->level >= CATALOG_LEVEL_DEFAULT_SYNCS &&
                                 !catalog_level_finalized(next, CATALOG_LEVEL_DEFAULT_SYNCS);
-    if (begins_default_syncs && next->lowest_level < CATALOG_LEVEL_DEFAULT_SYNCS) {
+    if (begins_default_syncs && !c->is_new) {
         forget_syncs(next);
     }
 

@@ -22,7 +22,11 @@ uint8_t *broker_level_command(struct broker *broker, uint32_t level, size_t *len
 {
     uint64_t key[2];
     broker->host->random(broker->host->ctx, key, sizeof key);
-    return catalog_encode_level_and_key(level, key, len);
+
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    bool is_new = image->lowest_level >= level;
+    catalog_unref(image);
+    return catalog_encode_level_and_key(level, key, is_new, len);
 }
 
 uint32_t broker_level_due(const struct catalog_image *image, const struct sti_node *self)

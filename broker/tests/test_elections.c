@@ -381,7 +381,11 @@ static void finalize_synced_moves(struct world *w)
 static void finalize_default_syncs(struct world *w)
 {
     size_t len;
-    uint8_t *command = catalog_encode_level(CATALOG_LEVEL_DEFAULT_SYNCS, &len);
+    bool is_new = w->catalog.image->lowest_level >= CATALOG_LEVEL_DEFAULT_SYNCS;
+    uint8_t *command =
+        catalog_encode_level_and_key(CATALOG_LEVEL_DEFAULT_SYNCS, (uint64_t[2]){0}, is_new, &len);
+
+    w->catalog.image->lowest_level = 0; /* as on a node that has loaded a snapshot */
     assert_int_equal(apply(w, command, len), STI_OK);
 }
 

@@ -420,7 +420,8 @@ static int start_secured(void **state)
     for (uint64_t i = 0; i < 2; i++) { /* the first key stays */
         const uint64_t key[2] = {1, i};
         size_t len = 0;
-        uint8_t *command = catalog_encode_level_and_key(CATALOG_LEVEL_PRODUCER_KEY, key, &len);
+        uint8_t *command =
+            catalog_encode_level_and_key(CATALOG_LEVEL_PRODUCER_KEY, key, false, &len);
         fake_metadata_append(fix->fm, command, len);
         free(command);
     }
