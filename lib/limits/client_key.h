@@ -9,6 +9,7 @@
 #ifndef STREAMIT_LIB_LIMITS_CLIENT_KEY_H
 #define STREAMIT_LIB_LIMITS_CLIENT_KEY_H
 
+#include <endian.h>
 #include <stdatomic.h>
 #include <stdbool.h>
 #include <stddef.h>
