@@ -266,8 +266,8 @@ const struct advice advice[] = {
      "min.insync.replicas."},
     {"not_synced", false, "A power failure can lose the newest acknowledged records.",
      "streamit topic alter T --config flush.policy=commit, unless you accept that loss for faster "
-     "writes. For all topics, remove broker.flush_policy from the configuration: commit is the "
-     "default."},
+     "writes. For all topics, remove broker.flush_policy from the configuration, and run "
+     "`streamit topic alter --defaults --config flush.policy=`: commit is the default."},
     {"topic_in_memory", false, "A partition loses all its records when all its replicas restart.",
      "To keep the records, move the topic: `streamit topic alter T --config "
      "storage=storage_mmap`."},

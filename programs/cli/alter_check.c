@@ -412,7 +412,7 @@ int cli_alter_check(const struct cli *cli, const char *topic, const struct cli_s
     if (c.needs_yes) {
         return sti_err_set(err, STI_E_PRECONDITION,
                            "nothing was changed, because it would delete records: confirm with "
-                           "--yes; a new limit needs only a unit, as in retention.ms=30d");
+                           "--yes; a shorter retention needs only a unit, as in retention.ms=30d");
     }
     return STI_OK;
 }
