@@ -101,7 +101,12 @@ int broker_level_start_standalone(struct broker *broker, struct sti_err *err)
         proposal->done = standalone_done;
         sti_work_begin(broker->pending);
         broker_propose(broker, proposal, STI_PROPOSAL_FREES_SPACE, command, len);
-        (void)sti_work_wait(broker->pending, FINALIZE_MS, NULL);
+
+        /* A library that fakes the time of a process can end a timed wait at once. */
+        uint64_t until_us = sti_now_us(broker->host) + FINALIZE_MS * UINT64_C(1000);
+        while (sti_work_wait(broker->pending, FINALIZE_MS, NULL) != STI_OK &&
+               sti_now_us(broker->host) < until_us) {
+        }
     }
 
     if (!is_finalized(broker, CATALOG_LEVEL_SERVING)) {
