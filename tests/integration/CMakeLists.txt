@@ -25,7 +25,7 @@ streamit_release_cases(integration records LABELS integration CASES Refusals.tes
 streamit_release_cases(integration recovery LABELS integration)
 streamit_release_cases(integration reload LABELS integration CASES Listeners.test_applications_do_not_notice_replacements)
 streamit_release_cases(integration retention LABELS integration CASES Retention.test_a_jump_of_the_clock
-  Retention.test_retention_by_size_survives_a_clock_that_is_set_after_the_boot)
+  Retention.test_new_records_survive_a_clock_that_is_set_after_the_boot)
 streamit_release_cases(integration tiering LABELS integration CASES Memory)
 
 # The documents. The README uses the default ports, so its test runs alone.
