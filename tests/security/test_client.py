@@ -360,7 +360,7 @@ class Applications(LoginCase):
             ("reader", "produce", "t", "--no-idempotence"),
             ("writer", "consume", "t"),
             ("reader", "consume", "t", "--group", "other"),
-            ("writer", "cluster"),
+            ("writer", "cluster", "describe"),
         ]:
             self.refused("PERMISSION_DENIED", node, "--user", user, *command, data=b"x\n")
 
