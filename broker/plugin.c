@@ -543,7 +543,11 @@ static int load_and_start(struct broker *broker, struct sti_err *err)
 
     /* The disks must be known before the first partition is opened. */
     broker_disk_start(broker);
-    return broker_cluster_start(broker, err);
+    rc = broker_cluster_start(broker, err);
+    if (rc != STI_OK) {
+        broker_disk_stop(broker);
+    }
+    return rc;
 }
 
 static int broker_start(void *self, struct sti_err *err)

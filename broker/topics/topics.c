@@ -2,6 +2,7 @@
 #include "broker/topics/admin.h"
 #include "broker/topics/claims.h"
 #include "broker/topics/validators.h"
+#include "streamit/internal/cluster.pb-c.h"
 
 void broker_topics_init(struct broker *broker, const void *conf)
 {
@@ -23,6 +24,7 @@ void broker_topics_init(struct broker *broker, const void *conf)
 
 void broker_topics_fini(struct broker *broker)
 {
+    streamit__internal__done__free_unpacked(broker->topics->stored_note, NULL); /* never opened */
     broker_periodic_task_fini(&broker->topics->orphans.periodic_task);
     broker_periodic_task_fini(&broker->topics->declared_task);
     broker_periodic_task_fini(&broker->topics->recheck);
