@@ -119,6 +119,9 @@ class Cluster(LogoutCase, cluster.ClusterCase):
             for caller.token in kept.token, first.token:
                 yield caller.code("ListUsers")
 
+        # The last node joins after the cluster has the feature level of logouts.
+        for node in nodes.running:
+            harness.until("the node has joined", lambda: node.events("node_joined"))
         nodes[3].kill()
         harness.until("the token is revoked", lambda: first.code("Logout") in ("OK", STRANGER))
         nodes[3].start()
