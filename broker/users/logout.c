@@ -12,7 +12,7 @@
 #include "broker/users/users.h"
 
 enum {
-    KEPT = 1000,              /* so many entries stay, also after their tokens have expired */
+    KEPT = 1000,              /* entries that stay even after their tokens have expired */
     REMOVED_MAX = 1000,       /* by one command */
     PER_PRINCIPAL_MAX = 1000, /* this and the next count the entries that are still needed */
     TOTAL_MAX = 50000,

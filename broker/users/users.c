@@ -124,7 +124,7 @@ static int authorize_or_audit(struct broker *broker, const struct sti_access *ca
                               struct sti_err *err)
 {
     const struct sti_access_command *command = call->command;
-    if (command->operation == STI_ACCESS_LOGOUT) { /* whoever has a token may revoke it */
+    if (command->operation == STI_ACCESS_LOGOUT) { /* a token can revoke itself */
         const struct sti_audit event = {.allowed = true,
                                         .principal = call->request->principal,
                                         .peer = call->request->peer,

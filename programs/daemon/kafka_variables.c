@@ -68,7 +68,7 @@ static const struct setting {
 #define FLUSH_KEYS "LOG_FLUSH_INTERVAL_@(MESSAGES|MS)"
 
 /* KEY=VALUE of the variables that decide where data is stored, or for how long. The patterns are
- * wide: whoever writes KAFKA_RETENTION_MS means a retention, although Kafka ignores that name. */
+ * wide: KAFKA_RETENTION_MS is meant as a retention, although Kafka ignores that name. */
 static const char *const about_data[] = {"?(METADATA_)LOG_DIR?(S)=*",
                                          "@(DATA|VOLUME)_DIR?(S)=*",
                                          "*RETENTION_@(BYTES|DAYS|HOURS|MINUTES|MS)=*",
