@@ -259,12 +259,17 @@ void net_conn_event(struct net_conn *conn, uint32_t events)
     if ((events & EPOLLOUT) != 0) {
         conn->blocked = false;
     }
+    if (conn->survives_reset && (events & (EPOLLERR | EPOLLHUP)) != 0) {
+        conn->is_reset = true;
+        conn->blocked = false;
+    }
 
     if (net_conn_may_read(conn)) {
         if ((events & ~(uint32_t)EPOLLOUT) != 0) {
             (void)run_read(conn);
         }
-    } else if ((events & (EPOLLERR | EPOLLHUP | (conn->close_on_eof ? EPOLLRDHUP : 0))) != 0) {
+    } else if (!conn->survives_reset &&
+               (events & (EPOLLERR | EPOLLHUP | (conn->close_on_eof ? EPOLLRDHUP : 0))) != 0) {
         net_conn_close_now(conn, peer_closed);
     }
     net_schedule_flush(conn);
@@ -285,6 +290,10 @@ static uint32_t wanted_events(const struct net_conn *conn)
 {
     uint32_t output = conn->blocked ? EPOLLOUT : 0;
 
+    /* A reset is reported whatever is asked for, and without end unless it is edge-triggered. */
+    if (!net_conn_may_read(conn) && conn->survives_reset && conn->is_reset) {
+        return EPOLLET;
+    }
     if (!net_conn_may_read(conn)) {
         return output | (conn->close_on_eof ? EPOLLRDHUP : 0);
     }

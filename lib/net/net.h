@@ -97,6 +97,8 @@ struct net_conn {
     bool served;               /* net_conn_set_busy has been called */
     bool blocked;              /* the socket's send buffer is full */
     bool paused, close_on_eof; /* see net_pause_reading */
+    bool survives_reset;       /* set by the protocol: see net_pause_reading */
+    bool is_reset;             /* its output is discarded */
     bool resumed;              /* `read` must run even if the socket is not readable */
     uint32_t refused_bytes;    /* read so far, if `refusal` or `lacks_tls` is set */
     uint32_t events;           /* what epoll watches once the connection is open */
@@ -297,7 +299,8 @@ void net_conn_count_request(struct net_conn *conn);
 
 /* Stop calling `read`, so that TCP holds back the peer. Sending continues.
  * @param close_on_eof  true: close the connection as soon as the peer closes its side, even if
- * input is unread; false: only if the socket fails */
+ * input is unread; false: only if the socket fails. With conn->survives_reset, not even then: `read`
+ * gets all that the peer had sent, and then the end of the input */
 void net_pause_reading(struct net_conn *conn, bool close_on_eof);
 
 /* End a pause. `read` is then called with the next flush, even if the socket is empty, for

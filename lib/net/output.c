@@ -367,7 +367,7 @@ static bool send_queued(struct net_conn *conn)
 {
     struct net_output *out = conn->out;
     while (out->first < out->end) {
-        ssize_t sent = send_some(conn);
+        ssize_t sent = conn->is_reset ? (ssize_t)out->pieces[out->first].len : send_some(conn);
         if (out->pages == PAGES_COLD) {
             return true;
         }
@@ -376,6 +376,10 @@ static bool send_queued(struct net_conn *conn)
         if (sent < 0 && (errno == EAGAIN || errno == EINTR)) {
             conn->blocked = true;
             return true;
+        }
+        if (sent < 0 && conn->survives_reset && (errno == EPIPE || errno == ECONNRESET)) {
+            conn->is_reset = true;
+            continue;
         }
         if (sent <= 0) {
             net_conn_set_error(conn, strerror(errno));

@@ -579,7 +579,9 @@ void tcp_conn_update(struct tcp_conn *conn)
         api_wake(&conn->api);
     }
 
-    /* The end of the input must not close a paused connection: messages may precede it. */
+    /* The end of the input must not close a paused connection: messages may precede it. A client
+     * that closes without reading its responses ends the input with a reset. */
+    base->survives_reset = conn->phase == TCP_SERVING && conn->client != NULL;
     if (input_must_wait(conn) != conn->input_paused) {
         conn->input_paused = !conn->input_paused;
         conn->input_changed_us = net_now_us(base);
