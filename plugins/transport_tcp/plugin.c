@@ -254,7 +254,7 @@ static const struct sti_option *const options[] = {
     INT(port, NULL, 0, 65535, NULL, "TCP port to listen on. 0: any free port.",
         .flags = STI_OPT_REQUIRED),
     INT(poller_threads, "0", 0, TCP_LOOPS_MAX, NULL, CORES_POLLER_THREADS_HELP),
-    INT(max_message_bytes, "1M", 1024, 64 << 20, "bytes",
+    INT(max_message_bytes, "2M", 1024, 64 << 20, "bytes",
         "Limit on the size of a message. A larger one closes its connection. A message of over 24K "
         "counts as this much memory while it arrives."),
     INT(memory_bytes_max, "-1", -1, INT64_C(1) << 40, "bytes",
