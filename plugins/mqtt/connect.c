@@ -22,7 +22,8 @@ enum connect_flags {
 
 enum {
     TEXT_SIZE = 256,
-    RECEIVE_WINDOW = 1024 /* the records of a client that the gateway takes without a wait */
+    LEVEL_3_1 = 3,
+    LEVEL_OF_BRIDGE = 0x80 /* a bit in the protocol level, by Mosquitto's convention */
 };
 
 #define CONNECT_PROPERTIES                                                                         \
@@ -130,7 +131,7 @@ static void send_acceptance(struct session *session)
 /* ---- CONNECT --------------------------------------------------------------------------------- */
 
 /* Read all that follows the version. */
-static struct connect connect_parse(struct reader *in, enum mqtt_version version)
+static struct connect connect_parse(struct reader *in, enum mqtt_version version, bool is_3_1)
 {
     struct connect connect = {0};
     struct message *will = &connect.will;
@@ -141,7 +142,9 @@ static struct connect connect_parse(struct reader *in, enum mqtt_version version
     connect.client_id = mqtt_take_text(in);
 
     if (flags & WILL) {
-        *will = (struct message){.retain = (flags & WILL_RETAIN) != 0, .is_will = true};
+        *will = (struct message){.qos = (uint8_t)((flags & WILL_QOS) >> 3),
+                                 .retain = (flags & WILL_RETAIN) != 0,
+                                 .is_will = true};
         will->properties =
             mqtt_take_properties(in, version, MESSAGE_PROPERTIES | PROPERTY_BIT(WILL_DELAY));
         will->name = mqtt_take_text(in);
@@ -155,6 +158,9 @@ static struct connect connect_parse(struct reader *in, enum mqtt_version version
         connect.password = mqtt_take_binary(in);
     }
 
+    if (is_3_1) {
+        return connect; /* it has no rules for flags without a meaning */
+    }
     mqtt_require(in, !(flags & RESERVED) && (flags & WILL_QOS) != WILL_QOS, MALFORMED_PACKET);
     mqtt_require(in, (flags & WILL) || !(flags & (WILL_QOS | WILL_RETAIN)), MALFORMED_PACKET);
     mqtt_require(in, version == MQTT_5 || (flags & (USER | PASSWORD)) != PASSWORD,
@@ -215,6 +221,7 @@ static struct client *client_new(const struct sti_connection *conn, struct bytes
 static void login(struct session *session, const struct connect *connect)
 {
     const struct sti_connection *conn = session->conn;
+    const char *older_version = session->is_3_1 ? "MQTT 3.1" : "MQTT 3.1.1";
     char user[TEXT_SIZE] = "";
 
     /* A password without a user is a token. A user without a password proves nothing. */
@@ -226,7 +233,7 @@ static void login(struct session *session, const struct connect *connect)
     const struct sti_gateway_login login = {
         .struct_size = sizeof login,
         .client_id = connect->client_id.len > 0 ? (const char *)session->client->data : NULL,
-        .software = session->version == MQTT_5 ? "MQTT 5" : "MQTT 3.1.1",
+        .software = session->version == MQTT_5 ? "MQTT 5" : older_version,
         .user = has_user ? user : NULL,
         .secret = connect->password.data,
         .secret_len = (uint32_t)connect->password.len};
@@ -239,16 +246,20 @@ static void login(struct session *session, const struct connect *connect)
 void mqtt_handle_connect(struct session *session, struct reader body)
 {
     const struct bytes protocol = mqtt_take_binary(&body);
-    uint8_t version = mqtt_take_u8(&body);
+    uint8_t level = mqtt_take_u8(&body), version = level & (uint8_t)~LEVEL_OF_BRIDGE;
     const char *why;
 
     session->version = version == MQTT_5 ? MQTT_5 : MQTT_3_1_1;
-    if (!bytes_equal(protocol, bytes_of("MQTT")) || version != session->version) {
-        mqtt_session_fail(session, UNSUPPORTED_VERSION, "only MQTT 3.1.1 and 5 are supported");
+    session->is_3_1 = version == LEVEL_3_1 && bytes_equal(protocol, bytes_of("MQIsdp"));
+    session->is_bridge = (level & LEVEL_OF_BRIDGE) != 0;
+    if (session->is_3_1) {
+        version = MQTT_3_1_1;
+    } else if (!bytes_equal(protocol, bytes_of("MQTT")) || version != session->version) {
+        mqtt_session_fail(session, UNSUPPORTED_VERSION, "only MQTT 3.1, 3.1.1 and 5 are supported");
         return;
     }
 
-    const struct connect connect = connect_parse(&body, session->version);
+    const struct connect connect = connect_parse(&body, session->version, session->is_3_1);
     if (!mqtt_session_check(session, &body, "CONNECT") ||
         !properties_apply(session, connect.properties)) {
         return;

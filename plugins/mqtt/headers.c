@@ -6,6 +6,7 @@
 #include "names.h"
 
 #define RETAIN_HEADER "mqtt-retain"
+#define QOS_HEADER    "mqtt-qos"
 #define ORIGIN_HEADER "mqtt-origin"
 
 static const char *const header_names[] = {[PAYLOAD_FORMAT] = "mqtt-payload-format",
@@ -25,8 +26,9 @@ static uint8_t property_of(struct bytes name)
         }
     }
 
-    bool is_mark =
-        bytes_equal(name, bytes_of(RETAIN_HEADER)) || bytes_equal(name, bytes_of(ORIGIN_HEADER));
+    bool is_mark = bytes_equal(name, bytes_of(RETAIN_HEADER)) ||
+                   bytes_equal(name, bytes_of(QOS_HEADER)) ||
+                   bytes_equal(name, bytes_of(ORIGIN_HEADER));
     return is_mark ? NO_PROPERTY : USER_PROPERTY;
 }
 
@@ -41,7 +43,7 @@ static void add(struct headers *headers, struct bytes name, struct bytes value)
 }
 
 const char *mqtt_headers_from_properties(struct headers *out, struct bytes properties, bool retain,
-                                         const char *origin)
+                                         uint8_t qos, const char *origin)
 {
     struct reader in = {properties.data, properties.len, SUCCESS};
     struct property property;
@@ -78,6 +80,9 @@ const char *mqtt_headers_from_properties(struct headers *out, struct bytes prope
 
     if (retain) {
         add(out, bytes_of(RETAIN_HEADER), bytes_of("1"));
+    }
+    if (qos == 0) {
+        add(out, bytes_of(QOS_HEADER), bytes_of("0"));
     }
     if (origin[0] != '\0') {
         add(out, bytes_of(ORIGIN_HEADER), bytes_of(origin));
@@ -164,6 +169,8 @@ struct marks mqtt_marks_of(const struct sti_record *record)
                 parse_value(&property) ? expiry_ms(record, property.number) : INT64_MAX;
         } else if (bytes_equal(property.name, bytes_of(RETAIN_HEADER))) {
             marks.retain = true;
+        } else if (bytes_equal(property.name, bytes_of(QOS_HEADER))) {
+            marks.is_qos_0 = bytes_equal(property.value, bytes_of("0"));
         } else if (bytes_equal(property.name, bytes_of(ORIGIN_HEADER))) {
             marks.origin = property.value;
         }

@@ -6,6 +6,7 @@
  *     mqtt-expiry            seconds after the record's timestamp, in decimal digits
  *     mqtt-content-type, mqtt-response-topic, mqtt-correlation-data
  *     mqtt-retain            "1": the message was published with the flag RETAIN
+ *     mqtt-qos               "0": it was published with QoS 0. Any other record counts as QoS 1
  *     mqtt-origin            a random number of a connection with a No Local subscription
  *
  * Kafka's clients can write any header. One that is not valid in MQTT is not delivered.
@@ -19,7 +20,7 @@ enum { PROPERTIES_MAX = 256 };
 
 /* The headers of a record to publish. They point into the properties, and into this struct. */
 struct headers {
-    struct sti_record_header items[PROPERTIES_MAX + 2];
+    struct sti_record_header items[PROPERTIES_MAX + 3];
     size_t count;
     char expiry[12];
 };
@@ -28,11 +29,11 @@ struct headers {
  * @param origin  for mqtt-origin; "": none
  * @return NULL, or why the message cannot be stored */
 const char *mqtt_headers_from_properties(struct headers *out, struct bytes properties, bool retain,
-                                         const char *origin);
+                                         uint8_t qos, const char *origin);
 
 /* What the headers of a record say about its delivery. */
 struct marks {
-    bool retain;
+    bool retain, is_qos_0;
     struct bytes origin;
     int64_t expires_ms; /* since 1970; INT64_MAX: never */
 };

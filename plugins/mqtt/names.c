@@ -97,6 +97,11 @@ struct bytes mqtt_filter_prefix(struct bytes filter)
     return filter;
 }
 
+bool mqtt_is_state_of_bridge(struct bytes text)
+{
+    return bytes_begin_with(text, bytes_of("$SYS/broker/connection/"));
+}
+
 /* ---- the mapping ----------------------------------------------------------------------------- */
 
 /* Kafka's rule for the name of a topic. Those that begin with two underscores belong to the node
@@ -177,12 +182,16 @@ static bool has_whole_names_as_keys(const struct mapping *mapping, const char *t
     return mapping->fallback_topic != NULL && strcmp(mapping->fallback_topic, topic) == 0;
 }
 
-/* True if the fallback topic takes the names with this first level, unless a rule does. */
-static bool falls_back(const struct mapping *mapping, struct bytes level)
+/* True if the fallback topic takes a name, or the names of a filter, unless a rule does. */
+static bool falls_back(const struct mapping *mapping, struct bytes text)
 {
+    struct bytes rest = text;
+    const struct bytes level = take_level(&rest);
     char topic[TOPIC_SIZE];
 
-    if (mapping->fallback_topic == NULL || bytes_begin_with(level, bytes_of("$"))) {
+    bool is_reserved =
+        bytes_equal(level, bytes_of("$SYS")) || bytes_equal(level, bytes_of("$share"));
+    if (mapping->fallback_topic == NULL || (is_reserved && !mqtt_is_state_of_bridge(text))) {
         return false;
     }
     if (!is_topic(level)) {
@@ -207,7 +216,7 @@ bool mqtt_map_name(const struct mapping *mapping, struct bytes name, char topic[
 
     struct bytes rest = name;
     const struct bytes level = take_level(&rest);
-    if (falls_back(mapping, level)) {
+    if (falls_back(mapping, name)) {
         topic_copy(topic, bytes_of(mapping->fallback_topic));
         return true;
     }
@@ -281,12 +290,13 @@ void mqtt_map_filter(const struct mapping *mapping, struct bytes filter, struct 
     }
 
     /* A topic that is missing now can be created while the subscription lasts. */
-    const struct bytes level = take_level(&filter);
+    struct bytes rest = filter;
+    const struct bytes level = take_level(&rest);
     if (is_topic(level)) {
         topic_copy(out->first_level, level);
         sources_add(out, out->first_level);
     }
-    if (falls_back(mapping, level)) {
+    if (falls_back(mapping, filter)) {
         sources_add(out, mapping->fallback_topic);
     }
 }

@@ -3,7 +3,8 @@
  * "Name" is MQTT's topic name, such as "sensors/hall/1", and "topic" is always one of the node. A
  * name goes to the topic of the first rule that matches it, or else to the topic that its first
  * level names, or else to the fallback topic. The key is the whole name in the topics of rules and
- * in the fallback topic, and the rest after the first level in all others.
+ * in the fallback topic, and the rest after the first level in all others. The names
+ * under "$SYS" are the server's, so only a rule takes them. The state of a bridge is an exception.
  *
  * Rights belong to topics. So a record is delivered only under a name that maps to its topic:
  * otherwise a writer of one topic could forge the messages of another.
@@ -36,6 +37,9 @@ bool mqtt_is_filter(struct bytes text);
 bool mqtt_filter_covers(struct bytes filter, struct bytes other);
 /* The bytes with which all names begin that match a filter. */
 struct bytes mqtt_filter_prefix(struct bytes filter);
+
+/* True for the names under which bridges report their state, and for filters within these. */
+bool mqtt_is_state_of_bridge(struct bytes text);
 
 /* Check the options. @return STI_OK, STI_E_CONFIG */
 int mqtt_mapping_check(const struct mapping *mapping, struct sti_err *err);

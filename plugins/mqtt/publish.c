@@ -15,6 +15,7 @@ enum {
     TAG_QOS_2 = 1 << 16,
     TAG_RETAIN = 1 << 17,
     TAG_WILL = 1 << 18,
+    TAG_STATE = 1 << 19, /* of a bridge */
 
     WRITE_BYTES_MAX = 32 << 10, /* a further retained message waits for the earlier ones */
     PACKET_IDS = 1 << 16
@@ -74,7 +75,8 @@ void mqtt_handle_pubrel(struct session *session, struct reader body)
 static uint64_t tag_of(const struct message *message)
 {
     return message->packet_id | (message->qos == 2 ? TAG_QOS_2 : 0u) |
-           (message->retain ? TAG_RETAIN : 0u) | (message->is_will ? TAG_WILL : 0u);
+           (message->retain ? TAG_RETAIN : 0u) | (message->is_will ? TAG_WILL : 0u) |
+           (mqtt_is_state_of_bridge(message->name) ? TAG_STATE : 0u);
 }
 
 /* SERVER_BUSY stands for each error after which the client should send the message again. */
@@ -113,6 +115,13 @@ static void acknowledge(struct session *session, uint64_t tag, enum mqtt_reason 
 {
     uint16_t id = (uint16_t)tag;
     enum mqtt_type type = tag & TAG_QOS_2 ? PUBREC : PUBACK;
+
+    /* A bridge reports its state unasked, and would never get to its messages after a close. */
+    bool is_refused = reason != SUCCESS && reason != SERVER_BUSY;
+    if (is_refused && (tag & TAG_STATE) && session->version != MQTT_5) {
+        log_failure(session, "the state of an MQTT bridge is not stored", why);
+        reason = SUCCESS;
+    }
 
     if (reason == SUCCESS) {
         if (id != 0) {
@@ -215,7 +224,8 @@ void mqtt_publish_fini(struct session *session)
 static bool write_add(struct session *session, const struct message *message,
                       const struct sti_gateway_message *record)
 {
-    struct store_request *write = mqtt_store_write_new(session->conn, message->name, record);
+    struct store_request *write =
+        mqtt_store_write_new(session->mqtt->store, session->conn, message->name, record);
     if (write == NULL) {
         return false;
     }
@@ -240,14 +250,14 @@ enum mqtt_reason mqtt_message_publish(struct session *session, const struct mess
     if (!mqtt_map_name(&session->mqtt->mapping, message->name, topic, &key)) {
         *why = "the name fits no topic: its first level must be a valid name of a topic, unless a "
                "rule or the fallback topic takes it";
-        return NAME_INVALID;
+        return dry_run && mqtt_is_state_of_bridge(message->name) ? SUCCESS : NAME_INVALID;
     }
     if (message->retain && message->name.len > RETAINED_NAME_MAX) {
         *why = "the name of a retained message may have at most 1,024 bytes";
         return NAME_INVALID;
     }
     *why = mqtt_headers_from_properties(&headers, message->properties, message->retain,
-                                        session->origin);
+                                        message->qos, session->origin);
     if (*why != NULL) {
         return IMPLEMENTATION_ERROR;
     }
@@ -257,8 +267,11 @@ enum mqtt_reason mqtt_message_publish(struct session *session, const struct mess
 
     /* What clears a retained message is also Kafka's way to delete a key. */
     bool is_tombstone = message->retain && message->payload.len == 0;
+
+    /* A name keeps its order by staying in one partition, also if it gives no key. */
+    int32_t partition = key.data != NULL ? STI_PARTITION_ANY : 0;
     const struct sti_gateway_message record = {.struct_size = sizeof record,
-                                               .partition = STI_PARTITION_ANY,
+                                               .partition = partition,
                                                .topic = topic,
                                                .key = key.data,
                                                .key_len = key.len,
@@ -274,6 +287,18 @@ enum mqtt_reason mqtt_message_publish(struct session *session, const struct mess
     session->record_count++;
     session->conn->publish(session->conn, &record, tag_of(message));
     return SUCCESS;
+}
+
+void mqtt_publish_refuse_size(struct session *session)
+{
+    const struct sti_connection *conn = session->conn;
+    char option[160];
+
+    (void)snprintf(option, sizeof option, "plugins.%.100s.max_message_bytes", conn->host->instance);
+    if (conn->principal != NULL) {
+        sti_limit_reached(conn->host, option, conn->principal);
+    }
+    mqtt_session_fail(session, PACKET_TOO_LARGE, "a packet exceeds max_message_bytes");
 }
 
 void mqtt_message_check(const struct message *message, struct reader *in)
@@ -317,6 +342,16 @@ bool mqtt_handle_publish(struct session *session, uint8_t flags, struct reader b
     }
 
     bool is_repeated = message.qos == 2 && is_unreleased(session, message.packet_id);
+
+    /* The listener reads no further while that many messages lack a result. But only the client can
+     * end an exchange of QoS 2. */
+    if (session->version == MQTT_5 && message.qos > 0 && !is_repeated &&
+        session->unreleased_count >= RECEIVE_WINDOW) {
+        mqtt_session_fail(session, RECEIVE_MAXIMUM_EXCEEDED,
+                          "the client has more messages in flight than the Receive Maximum");
+        return true;
+    }
+
     enum mqtt_reason reason =
         is_repeated ? SUCCESS : mqtt_message_publish(session, &message, false, &why);
     if (reason == SUCCESS && !is_repeated) {

@@ -140,7 +140,8 @@ static bool handle_packet(struct session *session, uint8_t type, struct reader b
         return false;
     }
 
-    switch (type) {
+    /* In 3.1, each packet that is repeated has this flag. */
+    switch (session->is_3_1 ? type & ~PUBLISH_DUP : type) {
     case PUBREL:
         mqtt_handle_pubrel(session, body);
         break;
@@ -185,7 +186,7 @@ static size_t take_packet(struct session *session, const uint8_t *data, size_t l
 
     size_t packet_len = len - in.len + body_len;
     if (packet_len > session->conn->max_message_bytes) {
-        mqtt_session_fail(session, PACKET_TOO_LARGE, "a packet exceeds max_message_bytes");
+        mqtt_publish_refuse_size(session);
         return 0;
     }
     if (packet_len > len) {

@@ -51,11 +51,16 @@ enum session_phase {
 
 enum { RANDOM_ID_SIZE = 17 };
 
+/* Our Receive Maximum: the records of a client that the gateway takes without a wait. */
+enum { RECEIVE_WINDOW = 1024 };
+
 struct session {
     const struct sti_connection *conn;
     struct mqtt *mqtt;
     enum session_phase phase;
     enum mqtt_version version;
+    bool is_3_1;             /* its version is MQTT_3_1_1, which hardly differs */
+    bool is_bridge;          /* its filters have No Local and Retain As Published */
     uint32_t packet_len_max; /* that the client accepts */
     bool wants_reasons;      /* as texts in PUBACK and PUBREC */
     bool awaits_quiet;       /* the input is held */
@@ -133,6 +138,8 @@ void mqtt_message_check(const struct message *message, struct reader *in);
  * @param why      set after an error, to a constant */
 enum mqtt_reason mqtt_message_publish(struct session *session, const struct message *message,
                                       bool dry_run, const char **why);
+/* End the connection because of a packet that the listener has no room for. */
+void mqtt_publish_refuse_size(struct session *session);
 /* Take a result from the gateway. */
 void mqtt_publish_result(struct session *session, uint64_t tag, int status,
                          const struct sti_err *err);

@@ -420,7 +420,7 @@ static uint64_t clear_expired(struct store *store, int64_t now_ms)
             continue;
         }
 
-        /* It has no connection, so the end of the round frees it. */
+        /* It is released, so the end of the round frees it. */
         struct store_request *tombstone =
             sti_xcheck(calloc(1, sizeof *tombstone + message->name.len));
         tombstone->message = (struct sti_gateway_message){
@@ -428,6 +428,7 @@ static uint64_t clear_expired(struct store *store, int64_t now_ms)
             .topic = store->topic,
             .key = memcpy(tombstone + 1, message->name.data, message->name.len),
             .key_len = message->name.len};
+        tombstone->is_released = true;
         tombstone->next = store->round;
         store->round = tombstone;
 
@@ -551,10 +552,12 @@ static void round_end(struct store *store)
 
         store->round = request->next;
         store->queued_bytes -= request->size;
-        if (request->conn == NULL) {
+        if (request->is_released) {
             free(request);
-        } else {
-            atomic_store(&request->is_done, true);
+            continue;
+        }
+        atomic_store(&request->is_done, true);
+        if (request->conn != NULL) {
             request->conn->wake(request->conn);
         }
     }
@@ -699,7 +702,8 @@ static void run(struct sti_task *task)
 
 /* ---- requests -------------------------------------------------------------------------------- */
 
-struct store_request *mqtt_store_write_new(const struct sti_connection *conn, struct bytes name,
+struct store_request *mqtt_store_write_new(struct store *store, const struct sti_connection *conn,
+                                           struct bytes name,
                                            const struct sti_gateway_message *message)
 {
     size_t count = 1 + message->header_count, topic_len = strlen(message->topic);
@@ -731,7 +735,7 @@ struct store_request *mqtt_store_write_new(const struct sti_connection *conn, st
     copy->struct_size = sizeof *copy;
     copy->key = keep(&at, name.data, name.len);
     copy->key_len = name.len;
-    copy->timestamp_ms = sti_now_ms(conn->host); /* its expiry counts from now */
+    copy->timestamp_ms = sti_now_ms(store->host); /* its expiry counts from now */
     if (message->value != NULL) {
         copy->value = keep(&at, message->value, message->value_len);
         copy->value_len = message->value_len;
@@ -776,7 +780,7 @@ void mqtt_store_release(struct store *store, struct store_request *request)
 {
     pthread_mutex_lock(&store->mu);
     bool is_in_use = request->is_submitted && !atomic_load(&request->is_done);
-    request->conn = NULL;
+    request->is_released = true;
     pthread_mutex_unlock(&store->mu);
 
     if (!is_in_use) {

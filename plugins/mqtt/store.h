@@ -34,7 +34,8 @@ struct store_request {
 
     /* For the store. */
     struct store_request *next;
-    const struct sti_connection *conn;  /* NULL: it has released the request */
+    const struct sti_connection *conn; /* to wake; or NULL */
+    bool is_released;
     bool is_skipped;                    /* it is refused, and has no older message to clear */
     struct sti_gateway_message message; /* a sync has no key */
     struct sti_record_header headers[];
@@ -53,8 +54,10 @@ void mqtt_store_drain(struct store *store, uint32_t deadline_ms);
 int mqtt_store_free(struct store *store, uint32_t deadline_ms, struct sti_err *err);
 
 /* Make a request. A write copies a message as it goes to its own topic.
+ * @param conn  NULL: nobody is woken. The request must be released all the same
  * @return a write is NULL without memory */
-struct store_request *mqtt_store_write_new(const struct sti_connection *conn, struct bytes name,
+struct store_request *mqtt_store_write_new(struct store *store, const struct sti_connection *conn,
+                                           struct bytes name,
                                            const struct sti_gateway_message *message);
 struct store_request *mqtt_store_sync_new(const struct sti_connection *conn);
 /* Queue a request. Writes take effect in this order. If too many wait, it is done at once. */

@@ -130,7 +130,7 @@ class Packets(MqttCase):
         first_packets = [
             (PING, b"", "must be CONNECT"),
             (b"GET / HTTP/1.1\r\n", b"", "must be CONNECT"),
-            (connect().replace(b"MQTT\4", b"MQTT\6"), connack(BAD_VERSION), "only MQTT 3.1.1 and 5"),
+            (connect().replace(b"MQTT\4", b"MQTT\6"), connack(BAD_VERSION), "only MQTT 3.1, 3.1.1 and 5"),
             (connect(flags=0), connack(BAD_IDENTIFIER), "needs a client ID"),
             (connect("u" * (USER_LEN_MAX + 1), "p"), connack(BAD_LOGIN), "too long"),
             (connect(will=(ILLEGAL, "x", False)), connack(NOT_AUTHORIZED), "fits no topic"),

@@ -23,7 +23,7 @@ MQTT = os.path.join(harness.BUILD, "lib", "streamit", "mqtt.so")
 PACKET_ID_MAX = 65535
 
 # The codes of a CONNACK that refuses are also the exit status of Mosquitto's clients.
-BAD_VERSION, BAD_LOGIN, BAD_LOGIN_5, NOT_AUTHORIZED_5 = 1, 4, 0x86, 0x87
+BAD_LOGIN, BAD_LOGIN_5, NOT_AUTHORIZED_5 = 4, 0x86, 0x87
 
 
 class Publisher(threading.Thread):
@@ -216,7 +216,7 @@ class Clients(MqttCase, cluster.ClusterCase):
         self.assertEqual(self.publish(node, "t", login=("alice", "wrong")), BAD_LOGIN)
         self.assertNotEqual(self.publish(node, "secret"), 0)
         self.assertEqual(self.publish(node, "t", "-V", "5", login=("alice", "wrong")), BAD_LOGIN_5)
-        self.assertEqual(self.publish(node, "t", "-V", "31"), BAD_VERSION)
+        self.assertEqual(self.publish(node, "t", "-V", "31"), 0)
 
         eves_readers = [self.mosquitto_sub(each) for each in self.nodes]
         alices_reader = self.connected(*alice, node=node, tls=self.ca.context())
