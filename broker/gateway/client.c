@@ -388,6 +388,9 @@ const struct sti_gateway broker_gateway_vtable = {
     .reserve_topic = gateway_reserve_topic,
     .unreserve_topic = gateway_unreserve_topic,
     .skipped_to = gateway_skipped_to,
+    .find_topic = gateway_find_topic,
+    .list_topics = gateway_list_topics,
+    .follow = gateway_follow,
 };
 
 /* ---- lifecycle ------------------------------------------------------------------------------ */

@@ -212,6 +212,7 @@ static void on_listed(struct sti_list_offsets *call)
     const struct sti_list_offsets_row *row = &forward->list.row;
 
     forward->result.end = row->offset;
+    forward->read.diverging_epoch = row->leader_epoch + 1; /* see forward_end_epoch */
     finish(forward, row->status, &row->err);
 }
 

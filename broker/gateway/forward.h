@@ -84,6 +84,11 @@ void forward_find_leader(struct forward *forward);
 void forward_send(struct forward *forward);
 /* Release the records of a read. It may be called again. */
 void forward_release(struct forward *forward);
+/* After FORWARD_FIND_END: no record before the end has a higher epoch. -1: the leader has not told. */
+static inline int32_t forward_end_epoch(const struct forward *forward)
+{
+    return forward->read.diverging_epoch > 0 ? forward->read.diverging_epoch - 1 : -1;
+}
 /* True if the same operation may succeed later, perhaps on another leader. */
 bool forward_may_retry(int status);
 

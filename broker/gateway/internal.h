@@ -113,6 +113,8 @@ struct gateway_subscription {
     int64_t from;      /* for the positions that are added next */
     int32_t partition; /* or STI_PARTITION_ALL */
     bool awaits_topic;
+    bool is_followed; /* it comes from `follow`, so it has topic_id from the start */
+    int32_t from_epoch;
     bool is_admitted;  /* it was audited and charged */
     bool is_confirmed; /* `subscribed` has run */
     bool is_removed;   /* it is freed when no callback uses it */
@@ -121,6 +123,7 @@ struct gateway_subscription {
     uint8_t topic_id[16];            /* of the positions, unless it has a pattern */
     struct gateway_member *member;   /* NULL unless a group assigns its partitions */
     struct gateway_pattern *pattern; /* NULL unless `topic` is an expression */
+    struct gateway_position *only;   /* NULL unless it is followed, and has its position */
     struct gateway_syncs syncs;
     char topic[];
 };
@@ -241,11 +244,21 @@ int gateway_access_authorize(void *self, const struct sti_gateway_access *access
 void gateway_access_audit(void *self, const struct sti_gateway_access *access);
 int gateway_charge_read(struct sti_gateway_client *client, const char *topic, uint64_t bytes,
                         uint32_t *wait_ms);
-bool gateway_has_topic(void *self, const char *topic);
 /* Check the scope and the rules. Only a refusal is audited, because the leader audits each request.
  * @return as broker_authorize */
 int gateway_authorize(struct sti_gateway_client *client, int operation, const char *topic,
                       struct sti_err *err);
+
+/* ---- topics.c ------------------------------------------------------------------------------- */
+
+/* These implement the slots of sti_gateway. */
+bool gateway_has_topic(void *self, const char *topic);
+int gateway_find_topic(void *self, const char *topic, struct sti_gateway_topic_info *out);
+uint64_t gateway_list_topics(void *self, uint64_t known_index,
+                             void (*visit)(void *arg, const struct sti_gateway_topic_info *topic),
+                             void *arg);
+/* True for the state of the broker or of a plugin, which no pattern matches and no list has. */
+bool gateway_topic_is_hidden(const char *topic);
 
 /* ---- publish.c ------------------------------------------------------------------------------ */
 
@@ -261,6 +274,8 @@ void gateway_publish_poll(struct sti_gateway_client *client);
 int gateway_subscribe(struct sti_gateway_client *client,
                       const struct sti_gateway_subscription *from, uint64_t tag,
                       struct sti_err *err);
+int gateway_follow(struct sti_gateway_client *client, const struct sti_gateway_start *start,
+                   uint64_t tag, struct sti_err *err);
 void gateway_unsubscribe(struct sti_gateway_client *client, uint64_t tag);
 /* Start new subscriptions, and deliver records. With `checks`, follow rights and topics. */
 void gateway_subscriptions_poll(struct sti_gateway_client *client, bool checks);

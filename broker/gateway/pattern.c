@@ -176,15 +176,6 @@ static void search_begin(struct broker *broker, struct gateway_pattern *pattern,
     pattern->cursor = (struct catalog_cursor){0};
 }
 
-/* True for the state of the broker or of a plugin. A node without users lets everybody read it.
- * `_schemas` is the state of a schema registry, under the name that Confluent's tools expect. In
- * another cluster, its records would replace the schemas that have the same IDs. */
-static bool is_internal(const char *topic)
-{
-    return sti_topic_is_internal(topic) || strcmp(topic, "_schemas") == 0 ||
-           strncmp(topic, STI_PLUGIN_TOPIC_PREFIX, strlen(STI_PLUGIN_TOPIC_PREFIX)) == 0;
-}
-
 /* Visit the next topics of a search, and end it after the last one. */
 static int search_continue(struct sti_gateway_client *client,
                            struct gateway_subscription *subscription,
@@ -207,7 +198,7 @@ static int search_continue(struct sti_gateway_client *client,
         steps += VISIT_STEPS;
         bool is_old =
             pattern->since_index > 0 && catalog_created_index(topic) <= pattern->since_index;
-        if (is_old || is_internal(topic->name) || is_matched(pattern, topic) ||
+        if (is_old || gateway_topic_is_hidden(topic->name) || is_matched(pattern, topic) ||
             !may_read(client, topic->name)) {
             continue;
         }

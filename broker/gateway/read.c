@@ -214,7 +214,10 @@ static uint64_t record_deliver(struct gateway_read *read)
         position->offset = record.offset + 1;
         position->last_epoch = read->records.header.leader_epoch;
         sti_usage_add(client->usage, STI_USAGE_BYTES_OUT, len);
-        if (client->callbacks.record != NULL) {
+        if (subscription->is_followed && client->callbacks.followed != NULL) {
+            client->callbacks.followed(client->user, subscription->tag, &record,
+                                       position->last_epoch);
+        } else if (client->callbacks.record != NULL) {
             client->callbacks.record(client->user, subscription->tag, position->topic,
                                      position->partition, &record);
         }
@@ -254,6 +257,8 @@ static int position_update(struct gateway_position *position, const struct forwa
 
     if (forward->operation == FORWARD_FIND_END) {
         position->offset = MAX(result->end, STI_FROM_END);
+        position->last_epoch =
+            position->subscription->is_followed ? forward_end_epoch(forward) : -1;
         if (position->offset >= 0 && --position->subscription->unknown_count == 0) {
             gateway_wake(position->client); /* for `subscribed` */
         }
@@ -272,9 +277,17 @@ static void read_end(struct gateway_read *read)
 {
     struct gateway_position *position = read->position;
     struct forward_result *result = &read->forward.result;
+    int64_t skipped_to = position->skipped_to;
 
     int rc = position_update(position, &read->forward);
     gateway_sync_note_result(position, &read->forward, rc);
+
+    const struct sti_gateway_callbacks *callbacks = &read->client->callbacks;
+    if (rc == STI_OK && position->subscription->is_followed && position->offset >= 0 &&
+        callbacks->advanced != NULL) {
+        callbacks->advanced(read->client->user, position->subscription->tag, position->offset,
+                            position->last_epoch, position->skipped_to != skipped_to);
+    }
 
     /* One partition does not end a group's subscription, and the next check drops a forbidden topic
      * from a pattern. */

@@ -14,7 +14,8 @@
 
 enum { RIGHTS_ALL = STI_RIGHT_READ | STI_RIGHT_WRITE | STI_RIGHT_CREATE };
 
-_Static_assert((int)STI_GATEWAY_WRITE == STI_OP_WRITE && (int)STI_GATEWAY_DELETE == STI_OP_DELETE &&
+_Static_assert((int)STI_GATEWAY_READ == STI_OP_READ && (int)STI_GATEWAY_WRITE == STI_OP_WRITE &&
+                   (int)STI_GATEWAY_DELETE == STI_OP_DELETE &&
                    (int)STI_GATEWAY_ALTER == STI_OP_ALTER &&
                    (int)STI_GATEWAY_DESCRIBE == STI_OP_DESCRIBE &&
                    (int)STI_GATEWAY_ALTER_CONFIGS == STI_OP_ALTER_CONFIGS,
@@ -170,19 +171,6 @@ int gateway_charge_read(struct sti_gateway_client *client, const char *topic, ui
     return STI_OK;
 }
 
-bool gateway_has_topic(void *self, const char *topic)
-{
-    struct broker *broker = self;
-    if (broker_node_check_serving(broker, NULL) != STI_OK) {
-        return true;
-    }
-
-    const struct catalog_image *image = catalog_get(broker->catalog);
-    bool exists = catalog_find(image, topic) != NULL;
-    catalog_unref(image);
-    return exists;
-}
-
 /* ---- questions of a plugin about its clients ------------------------------------------------ */
 
 static bool access_is_valid(const struct sti_gateway_access *access)
@@ -193,8 +181,9 @@ static bool access_is_valid(const struct sti_gateway_access *access)
     }
 
     int operation = access->operation;
-    return operation == STI_OP_WRITE || operation == STI_OP_DELETE || operation == STI_OP_ALTER ||
-           operation == STI_OP_DESCRIBE || operation == STI_OP_ALTER_CONFIGS;
+    return operation == STI_OP_READ || operation == STI_OP_WRITE || operation == STI_OP_DELETE ||
+           operation == STI_OP_ALTER || operation == STI_OP_DESCRIBE ||
+           operation == STI_OP_ALTER_CONFIGS;
 }
 
 static struct sti_request request_of(const struct sti_gateway_access *access)

@@ -54,6 +54,7 @@ struct gateway_position *gateway_position_new(struct sti_gateway_client *client,
 
 void gateway_position_free(struct gateway_position *position)
 {
+    position->subscription->only = NULL;
     position->subscription->position_count--;
     position->subscription->unknown_count -= position->offset == STI_FROM_END;
 
@@ -128,7 +129,7 @@ static int subscription_check(const struct sti_gateway_client *client,
         if (!other->is_removed && other->tag == tag) {
             return sti_err_set(err, STI_E_ALREADY_EXISTS, "another subscription has this tag");
         }
-        count += !other->is_removed;
+        count += !other->is_removed && (!other->is_followed || client->scope == NULL);
     }
     if (count >= SUBSCRIPTIONS_MAX) {
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
@@ -179,6 +180,31 @@ int gateway_subscribe(struct sti_gateway_client *client,
     return STI_OK;
 }
 
+int gateway_follow(struct sti_gateway_client *client, const struct sti_gateway_start *start,
+                   uint64_t tag, struct sti_err *err)
+{
+    if (start->struct_size < sizeof *start || start->partition < 0 || start->leader_epoch < -1) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "a start needs struct_size, a partition, and an epoch or -1");
+    }
+
+    const struct sti_gateway_subscription from = {.struct_size = sizeof from,
+                                                  .partition = start->partition,
+                                                  .topic = start->topic,
+                                                  .from = start->offset};
+    int rc = gateway_subscribe(client, &from, tag, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    struct gateway_subscription *subscription =
+        LIST_OBJECT(list_last(&client->subscriptions), struct gateway_subscription, node);
+    subscription->is_followed = true;
+    subscription->from_epoch = start->offset >= 0 ? start->leader_epoch : -1;
+    memcpy(subscription->topic_id, start->topic_id, sizeof subscription->topic_id);
+    return STI_OK;
+}
+
 void gateway_unsubscribe(struct sti_gateway_client *client, uint64_t tag)
 {
     LIST_FOR_EACH (subscription, &client->subscriptions, struct gateway_subscription, node) {
@@ -218,9 +244,17 @@ static int positions_add(struct sti_gateway_client *client,
     memcpy(subscription->topic_id, topic->id, sizeof topic->id);
     while (subscription->position_count < (wants_all ? topic->partition_count : 1)) {
         int32_t partition = wants_all ? subscription->position_count : subscription->partition;
-        if (gateway_position_new(client, subscription, subscription->topic, subscription->topic_id,
-                                 partition, subscription->from, err) == NULL) {
+        struct gateway_position *position =
+            gateway_position_new(client, subscription, subscription->topic, subscription->topic_id,
+                                 partition, subscription->from, err);
+        if (position == NULL) {
             return err->code;
+        }
+
+        if (subscription->is_followed) {
+            subscription->only = position;
+            position->last_epoch = subscription->from_epoch;
+            position->is_chosen = false;
         }
     }
     return STI_OK;
@@ -265,7 +299,7 @@ static int subscription_refresh(struct sti_gateway_client *client,
     const struct catalog_image *image = catalog_get(client->broker->catalog);
     const struct catalog_topic *topic = catalog_find(image, subscription->topic);
     bool was_deleted =
-        subscription->position_count > 0 &&
+        (subscription->position_count > 0 || subscription->is_followed) &&
         (topic == NULL || memcmp(topic->id, subscription->topic_id, sizeof topic->id) != 0);
     if (was_deleted) {
         positions_free(client, subscription);

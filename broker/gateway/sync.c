@@ -208,6 +208,15 @@ void gateway_syncs_end(struct sti_gateway_client *client, struct gateway_subscri
     }
 }
 
+static void note_if_slower(struct gateway_position *position, uint64_t *served,
+                           const struct gateway_position **slowest)
+{
+    if (served_by(position) < *served) {
+        *served = served_by(position);
+        *slowest = position;
+    }
+}
+
 /* The number of the newest sync that the whole subscription has served.
  * @param slowest  out: the position that holds back the next one, or NULL */
 static uint64_t served_by_all(struct sti_gateway_client *client,
@@ -217,10 +226,13 @@ static uint64_t served_by_all(struct sti_gateway_client *client,
     uint64_t served = subscription->syncs.refreshed;
 
     *slowest = NULL;
-    LIST_FOR_EACH (position, &client->positions, struct gateway_position, node) {
-        if (position->subscription == subscription && served_by(position) < served) {
-            served = served_by(position);
-            *slowest = position;
+    if (subscription->only != NULL) { /* its client may have thousands of others */
+        note_if_slower(subscription->only, &served, slowest);
+    } else {
+        LIST_FOR_EACH (position, &client->positions, struct gateway_position, node) {
+            if (position->subscription == subscription) {
+                note_if_slower(position, &served, slowest);
+            }
         }
     }
     return subscription->is_confirmed ? served : 0;

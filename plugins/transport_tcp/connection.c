@@ -395,6 +395,11 @@ struct timeout {
     const char *reason;
 };
 
+static bool is_subscriber(const struct tcp_conn *conn)
+{
+    return conn->subscription_count > 0 || (conn->holds & STI_HOLD_OPEN) != 0;
+}
+
 /* The time in which the node did not read does not count against the client. 0 ms is never. */
 static uint64_t silent_until_us(const struct tcp_conn *conn, int64_t ms)
 {
@@ -424,7 +429,7 @@ static struct timeout timeout_of(const struct tcp_conn *conn)
         return never;
     }
 
-    int64_t default_ms = conn->subscription_count == 0 ? conf->connection_idle_ms : 0;
+    int64_t default_ms = is_subscriber(conn) ? 0 : conf->connection_idle_ms;
     uint64_t idle_us = silent_until_us(conn, conn->idle_ms > 0 ? conn->idle_ms : default_ms);
     if (conn->input != NULL && stall_us < idle_us) {
         return (struct timeout){stall_us, TCP_CLOSE_STALLED,
@@ -592,7 +597,7 @@ void tcp_conn_update(struct tcp_conn *conn)
     tcp_client_pace(conn);
 
     /* Before its login, a connection counts as unused, whatever it sends. */
-    bool has_work = conn->unpublished > 0 || conn->subscription_count > 0 || conn->input != NULL;
+    bool has_work = conn->unpublished > 0 || is_subscriber(conn) || conn->input != NULL;
     if (conn->principal != NULL && has_work) {
         net_conn_set_busy(base);
     } else {

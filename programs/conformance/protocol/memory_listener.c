@@ -217,7 +217,8 @@ static void api_hold(const struct sti_connection *conn, uint32_t what)
 {
     struct run *run = run_of(conn);
 
-    (void)require(run, what <= (STI_HOLD_INPUT | STI_HOLD_RECORDS), "hold got an unknown flag");
+    (void)require(run, what <= (STI_HOLD_INPUT | STI_HOLD_RECORDS | STI_HOLD_OPEN),
+                  "hold got an unknown flag");
     run->holds = what;
     run->has_fired_early = run->has_fired_early && (what & STI_HOLD_INPUT);
     run->is_incomplete = run->is_incomplete && !(what & STI_HOLD_INPUT);

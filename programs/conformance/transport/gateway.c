@@ -352,6 +352,27 @@ static int64_t on_skipped_to(struct sti_gateway_client *client, uint64_t tag, in
     return 0;
 }
 
+static int find_no_topic(void *self, const char *topic, struct sti_gateway_topic_info *out)
+{
+    (void)self, (void)topic, (void)out;
+    return STI_E_UNAVAILABLE;
+}
+
+static uint64_t list_no_topics(void *self, uint64_t known_index,
+                               void (*visit)(void *arg, const struct sti_gateway_topic_info *topic),
+                               void *arg)
+{
+    (void)self, (void)visit, (void)arg;
+    return known_index;
+}
+
+static int refuse_follow(struct sti_gateway_client *client, const struct sti_gateway_start *start,
+                         uint64_t tag, struct sti_err *err)
+{
+    (void)start;
+    return refuse_subscribe(client, NULL, tag, err);
+}
+
 /* It assigns no partition, so no call can have a valid one. */
 const struct sti_gateway transport_gateway = {.iface = {.struct_size = sizeof transport_gateway,
                                                         .major = STI_GATEWAY_MAJOR,
@@ -369,6 +390,9 @@ const struct sti_gateway transport_gateway = {.iface = {.struct_size = sizeof tr
                                               .open_sibling = on_open_sibling,
                                               .ensure_topic = refuse_topic,
                                               .sync = refuse_sync,
+                                              .find_topic = find_no_topic,
+                                              .list_topics = list_no_topics,
+                                              .follow = refuse_follow,
                                               .position = on_position,
                                               .retry_after_ms = on_retry_after_ms,
                                               .authorize = on_authorize,
