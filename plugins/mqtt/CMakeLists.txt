@@ -1,2 +1,2 @@
-streamit_plugin(mqtt plugin.c connect.c headers.c index.c names.c packet.c publish.c session.c store.c subscribe.c
+streamit_plugin(mqtt plugin.c connect.c headers.c index.c names.c packet.c publish.c session.c stamp.c store.c subscribe.c
   LINK streamit_batch Threads::Threads)

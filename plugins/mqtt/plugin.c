@@ -93,10 +93,10 @@ static const struct sti_option *const options[] = {
     STI_OPTION_STRING(struct mqtt_conf, "fallback_topic", fallback_topic, NULL, 1, TOPIC_SIZE - 1,
                       "The topic for names that match no rule, and whose first level is not an "
                       "existing topic. The key is the whole name."),
-    STI_OPTION_INT(struct mqtt_conf, "retained_bytes_max", retained_bytes_max, "8M", 1024,
-                   256 << 20, "bytes",
-                   "Memory for retained messages, of which each node has all. Each counts about "
-                   "150 bytes more than its size. When it is used up, new ones are refused."),
+    STI_OPTION_INT(
+        struct mqtt_conf, "retained_bytes_max", retained_bytes_max, "8M", 1024, 256 << 20, "bytes",
+        "Memory for retained messages, of which each node has all. Each counts about "
+        "200 bytes more than its size. When it is used up, no further name is retained."),
     NULL};
 
 static const struct sti_iface *const provides[] = {&mqtt_protocol.iface, NULL};

@@ -3,7 +3,11 @@
  *     PUBLISH ---> its topic, as the client ---> if retained: the store ---> PUBACK or PUBREC
  *
  * The first step applies the client's rules and quotas and the topic's validator, and only a message
- * that has passed it reaches the store. A will takes the same way.
+ * that has passed it reaches the store. A will takes the same way. Messages that follow a retained
+ * one are stored without a wait, and only their acknowledgements queue behind it.
+ *
+ * A client repeats what is not acknowledged. So a lasting fault of the store never closes a
+ * connection whose message is in its topic: each attempt would store another copy.
  *
  * With QoS 2, the packet ID is remembered until PUBREL, and a repeated PUBLISH is not stored again.
  */
@@ -13,11 +17,15 @@
 enum {
     /* The tag of a record has its packet ID in the lowest 16 bits. */
     TAG_QOS_2 = 1 << 16,
-    TAG_RETAIN = 1 << 17,
+    TAG_QUEUED = 1 << 17, /* it has an entry in session->writes */
     TAG_WILL = 1 << 18,
     TAG_STATE = 1 << 19, /* of a bridge */
 
-    WRITE_BYTES_MAX = 32 << 10, /* a further retained message waits for the earlier ones */
+    /* Input waits while session->writes has this much. The second limit applies as long as all
+     * connections together are below the third. */
+    WRITE_BYTES_MAX = 32 << 10,
+    WRITE_BYTES_LENT_MAX = 1 << 20,
+    ALL_WRITE_BYTES_MAX = 4 << 20,
     PACKET_IDS = 1 << 16
 };
 
@@ -75,7 +83,7 @@ void mqtt_handle_pubrel(struct session *session, struct reader body)
 static uint64_t tag_of(const struct message *message)
 {
     return message->packet_id | (message->qos == 2 ? TAG_QOS_2 : 0u) |
-           (message->retain ? TAG_RETAIN : 0u) | (message->is_will ? TAG_WILL : 0u) |
+           (message->is_will ? TAG_WILL : 0u) |
            (mqtt_is_state_of_bridge(message->name) ? TAG_STATE : 0u);
 }
 
@@ -155,23 +163,21 @@ void mqtt_publish_result(struct session *session, uint64_t tag, int status,
                          const struct sti_err *err)
 {
     session->record_count--;
-    if (!(tag & TAG_RETAIN)) {
+    if (!(tag & TAG_QUEUED)) {
         acknowledge(session, tag, reason_of(status), err->msg);
         return;
     }
 
-    /* Results come in order, so this is the first write that has not been started. */
-    struct store_request *write = session->writes;
-    while (write->is_submitted || atomic_load(&write->is_done)) {
-        write = write->next_of_connection;
-    }
+    struct store_request *write = session->unstarted_write; /* results come in order */
+    session->unstarted_write = write->next_of_connection;
 
-    if (status == STI_OK) {
-        mqtt_store_submit(session->mqtt->store, write);
-    } else {
+    if (status != STI_OK) {
         (void)sti_err_set(&write->result, status, "%s", err->msg);
-        atomic_store(&write->is_done, true);
+    } else if (write->message.key != NULL) {
+        mqtt_store_submit(session->mqtt->store, write);
+        return;
     }
+    atomic_store(&write->is_done, true);
 }
 
 static void write_release(struct session *session)
@@ -180,32 +186,38 @@ static void write_release(struct session *session)
 
     session->writes = write->next_of_connection;
     session->write_bytes -= write->size;
+    session->mqtt->write_bytes -= write->size;
+    session->owed_count -= (uint16_t)write->tag != 0 ? 1 : 0;
     mqtt_store_release(session->mqtt->store, write);
+}
+
+/* What to tell a client whose message is in its topic, but which the store has failed. */
+static enum mqtt_reason reason_of_store(struct session *session, const struct store_request *write)
+{
+    enum mqtt_reason reason = reason_of(write->result.code);
+
+    if (reason == QUOTA_EXCEEDED) {
+        sti_limit_reached(session->mqtt->host, RETAINED_LIMIT_OPTION, session->conn->principal);
+    } else if (reason != SERVER_BUSY) {
+        reason = IMPLEMENTATION_ERROR; /* the store's topic is not the client's business */
+    }
+
+    if ((uint16_t)write->tag != 0 && (session->version == MQTT_5 || reason == SERVER_BUSY)) {
+        return reason;
+    }
+    log_failure(session, "an MQTT message was not retained", write->result.msg);
+    return SUCCESS;
 }
 
 void mqtt_publish_advance(struct session *session)
 {
     while (session->writes != NULL && atomic_load(&session->writes->is_done)) {
         const struct store_request *write = session->writes;
-        int status = write->result.code;
+        bool is_of_store = write->is_submitted && write->result.code != STI_OK;
 
-        bool is_full = write->is_submitted && status == STI_E_RESOURCE_EXHAUSTED;
-        if (is_full) {
-            sti_limit_reached(session->mqtt->host, RETAINED_LIMIT_OPTION, session->conn->principal);
-        }
-
-        /* The store's topic is not the client's business, so most of its faults are the server's. */
-        enum mqtt_reason reason = reason_of(status);
-        if (write->is_submitted && reason != SUCCESS && !is_full) {
-            reason = reason == SERVER_BUSY ? SERVER_BUSY : IMPLEMENTATION_ERROR;
-        }
-
-        /* A server may discard a retained message of QoS 0, so its device can go on. */
-        if (write->is_submitted && reason != SUCCESS && (uint16_t)write->tag == 0) {
-            log_failure(session, "an MQTT message was not retained", write->result.msg);
-        } else {
-            acknowledge(session, write->tag, reason, write->result.msg);
-        }
+        acknowledge(session, write->tag,
+                    is_of_store ? reason_of_store(session, write) : reason_of(write->result.code),
+                    write->result.msg);
         write_release(session);
     }
 }
@@ -220,24 +232,71 @@ void mqtt_publish_fini(struct session *session)
 
 /* ---- publishing ------------------------------------------------------------------------------ */
 
-/* Keep a copy of a retained message until its topic has accepted it. @return false without memory */
-static bool write_add(struct session *session, const struct message *message,
-                      const struct sti_gateway_message *record)
+static bool writes_have_room(const struct session *session)
 {
-    struct store_request *write =
-        mqtt_store_write_new(session->mqtt->store, session->conn, message->name, record);
-    if (write == NULL) {
-        return false;
+    return session->write_bytes < WRITE_BYTES_MAX ||
+           (session->write_bytes < WRITE_BYTES_LENT_MAX &&
+            session->mqtt->write_bytes < ALL_WRITE_BYTES_MAX);
+}
+
+static void writes_add(struct session *session, struct store_request *write, uint64_t tag)
+{
+    *(session->writes == NULL ? &session->writes : &session->last_write->next_of_connection) =
+        write;
+    session->last_write = write;
+    if (session->unstarted_write == NULL) {
+        session->unstarted_write = write;
     }
 
-    struct store_request **end = &session->writes;
-    while (*end != NULL) {
-        end = &(*end)->next_of_connection;
-    }
-    *end = write;
-    write->tag = tag_of(message);
+    write->tag = tag;
     session->write_bytes += write->size;
-    return true;
+    session->mqtt->write_bytes += write->size;
+    session->owed_count += (uint16_t)tag != 0 ? 1 : 0;
+}
+
+static bool may_write(const struct session *session, const char *topic)
+{
+    const struct sti_binding *gateway = session->mqtt->mapping.gateway;
+    const struct sti_gateway_access access = {.struct_size = sizeof access,
+                                              .operation = STI_GATEWAY_WRITE,
+                                              .principal = session->conn->principal,
+                                              .peer = session->conn->peer,
+                                              .listener = session->conn->host->instance,
+                                              .topic = topic,
+                                              .flags = STI_GATEWAY_QUIET};
+
+    return gateway != NULL &&
+           sti_gateway_of(gateway)->authorize(gateway->self, &access, NULL) == STI_OK;
+}
+
+/* Keep a copy of a retained message until its topic has accepted it. */
+static enum mqtt_reason retain(struct session *session, const struct message *message,
+                               const struct sti_gateway_message *record, const char **why)
+{
+    struct store *store = session->mqtt->store;
+    struct store_request *write = mqtt_store_write_new(store, session->conn, message->name, record);
+    if (write == NULL) {
+        *why = "out of memory for a retained message";
+        return SERVER_BUSY;
+    }
+
+    /* Only MQTT 5 can refuse one message and go on. A client without the right to write must not
+     * learn from the limit which names are retained. */
+    int rc = message->packet_id != 0 ? mqtt_store_check(store, write, session->version == MQTT_5)
+                                     : STI_OK;
+    if (rc == STI_OK || !may_write(session, record->topic)) {
+        writes_add(session, write, tag_of(message));
+        return SUCCESS;
+    }
+
+    mqtt_store_release(store, write);
+    if (rc == STI_E_THROTTLED) {
+        *why = "too many retained messages wait to be stored";
+        return SERVER_BUSY;
+    }
+    sti_limit_reached(session->mqtt->host, RETAINED_LIMIT_OPTION, session->conn->principal);
+    *why = "the message is not stored: clear retained messages, or raise " RETAINED_LIMIT_OPTION;
+    return QUOTA_EXCEEDED;
 }
 
 enum mqtt_reason mqtt_message_publish(struct session *session, const struct message *message,
@@ -279,13 +338,20 @@ enum mqtt_reason mqtt_message_publish(struct session *session, const struct mess
                                                .value_len = message->payload.len,
                                                .headers = headers.items,
                                                .header_count = headers.count};
-    if (message->retain && !write_add(session, message, &record)) {
-        *why = "out of memory for a retained message";
-        return SERVER_BUSY;
+    uint64_t tag = tag_of(message);
+    if (message->retain) {
+        enum mqtt_reason reason = retain(session, message, &record, why);
+        if (reason != SUCCESS) {
+            return reason;
+        }
+        tag |= TAG_QUEUED;
+    } else if (session->writes != NULL && message->packet_id != 0) {
+        writes_add(session, mqtt_store_sync_new(NULL), tag); /* it only holds the result */
+        tag |= TAG_QUEUED;
     }
 
     session->record_count++;
-    session->conn->publish(session->conn, &record, tag_of(message));
+    session->conn->publish(session->conn, &record, tag);
     return SUCCESS;
 }
 
@@ -319,8 +385,7 @@ bool mqtt_handle_publish(struct session *session, uint8_t flags, struct reader b
     struct property alias;
     const char *why;
 
-    /* Only another retained message cannot overtake one that waits for the store. */
-    if (session->writes != NULL && (!message.retain || session->write_bytes >= WRITE_BYTES_MAX)) {
+    if (!writes_have_room(session)) {
         return false;
     }
 

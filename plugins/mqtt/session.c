@@ -196,7 +196,7 @@ static size_t take_packet(struct session *session, const uint8_t *data, size_t l
     bool is_handled = handle_packet(session, type, (struct reader){in.data, body_len, SUCCESS});
 
     /* The end of the input may be next, and the listener does not wait for the store by itself. */
-    session->awaits_quiet = !is_handled || (session->writes != NULL && packet_len == len);
+    session->awaits_quiet = !is_handled || (session->owed_count > 0 && packet_len == len);
     return is_handled ? packet_len : 0;
 }
 

@@ -30,6 +30,7 @@ struct mqtt {
     struct sti_binding gateway;
     struct mapping mapping;
     struct store *store;
+    atomic_size_t write_bytes; /* of all sessions */
     pthread_mutex_t clients_mu;
     struct index clients; /* of struct client; those with one key in the order of their logins */
 };
@@ -76,8 +77,10 @@ struct session {
 
     /* publish.c */
     uint32_t record_count;        /* without a result from the gateway */
-    struct store_request *writes; /* its retained messages without an acknowledgement, in order */
+    struct store_request *writes; /* its retained messages, and acknowledgements behind them */
+    struct store_request *last_write, *unstarted_write; /* the first whose record has no result */
     size_t write_bytes;
+    uint32_t owed_count; /* the writes that have a packet ID */
     uint8_t *unreleased; /* a bit for each packet ID of QoS 2 before its PUBREL; or NULL */
     uint32_t unreleased_count;
 

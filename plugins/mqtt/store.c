@@ -15,10 +15,14 @@
  * An expired message is not delivered, but it stays in memory until its room is needed. A round then
  * clears it with a tombstone, so the limit bounds the topic too. If another node replaces that very
  * message during the round, the tombstone can clear the new one.
+ *
+ * The messages of a deleted topic are hidden at once. When the cluster state has changed, a sweep
+ * follows the next sync, and clears them in a round of its own. A timer makes sure of that sync.
  */
 #include "store.h"
 
 #include <pthread.h>
+#include <sys/param.h>
 #include <time.h>
 
 #include "headers.h"
@@ -33,13 +37,17 @@ enum {
     OVERHEAD_BYTES = 32,     /* of a message, in the allocator and the index */
     HEADER_PREFIX_BYTES = 6, /* the two lengths of a stored header, at most */
     QUEUE_BYTES_MAX = 8 << 20,
-    TOMBSTONES_MAX = 4096 /* for expired messages, in one round */
+    OWN_HEADERS = 2,       /* that precede those of the message */
+    TOMBSTONES_MAX = 4096, /* that the store adds to one round */
+    TICK_US = 10000000,
+    TOPIC_LAG_MS = 60000 /* a message without a stamp waits this long for its topic to be known */
 };
 
 enum step { IDLE, LOADING, CREATING, WRITING, SYNCING };
 
 struct store {
     const struct sti_host *host;
+    const struct sti_binding *binding; /* or NULL */
     const struct sti_gateway *gateway; /* or NULL */
     void *gateway_self;
     uint64_t bytes_max;
@@ -47,16 +55,18 @@ struct store {
     struct sti_gateway_reservation *reservation;
     struct sti_strand strand;
     struct sti_task task;
+    struct sti_timer timer;
     atomic_bool is_posted, is_stopping;
     struct sti_meter meter;
-    _Atomic uint64_t bytes, refusals; /* only the strand changes them */
+    _Atomic uint64_t bytes, refusals;
 
     /* No function of the gateway's client is called under the lock. */
     pthread_mutex_t mu;
     pthread_cond_t changed;
     struct index messages; /* of struct retained. The strand reads it without the lock */
     struct store_request *queue, **queue_end;
-    size_t queued_bytes; /* including those of the round */
+    size_t queued_bytes;     /* including those of the round */
+    int64_t first_expiry_ms; /* no message expires earlier */
     bool has_stopped;
 
     /* Only the strand uses the rest. */
@@ -67,6 +77,11 @@ struct store {
     bool is_stale;       /* memory differs from the topic, which must be read again */
     bool has_dropped;    /* memory lacks records, because of the limit */
     int64_t last_offset; /* that memory has; -1: none */
+
+    struct stamp stamp;   /* of its own topic */
+    uint64_t swept_index; /* of the cluster state; 0: a sweep is due */
+    bool has_leftovers;   /* the last sweep may not have cleared all */
+    bool is_timer_armed;
 
     enum step step;
     struct store_request *round, *next_write;
@@ -106,6 +121,7 @@ static void messages_clear(struct store *store)
     }
     store->messages.count = 0;
     store->bytes = 0;
+    store->first_expiry_ms = INT64_MAX;
     pthread_mutex_unlock(&store->mu);
 }
 
@@ -121,26 +137,38 @@ static void *keep(uint8_t **at, const void *data, size_t len)
     return copy;
 }
 
+/* Take the first header of a record if it has this name. @return its value, or no bytes */
+static struct bytes take_header(struct sti_record *record, const char *wanted)
+{
+    const uint8_t *value, *pos = record->headers, *end = pos + record->headers_len;
+    const char *name;
+    uint32_t name_len;
+    int64_t len;
+
+    if (record->header_count == 0 ||
+        sti_record_header_next(&pos, end, &name, &name_len, &value, &len) != STI_OK || len <= 0 ||
+        !bytes_equal((struct bytes){(const uint8_t *)name, name_len}, bytes_of(wanted))) {
+        return (struct bytes){0};
+    }
+
+    record->headers = pos;
+    record->headers_len = (uint32_t)(end - pos);
+    record->header_count--;
+    return (struct bytes){value, (size_t)len};
+}
+
 /* @return NULL if the record clears its name, or cannot be kept */
 static struct retained *message_new(struct store *store, const struct sti_record *stored)
 {
     struct sti_record record = *stored;
-    const uint8_t *topic, *end = record.headers + record.headers_len;
-    const char *header;
-    uint32_t header_len;
-    int64_t topic_len;
-
-    if (sti_record_header_next(&record.headers, end, &header, &header_len, &topic, &topic_len) !=
-            STI_OK ||
-        !bytes_equal((struct bytes){(const uint8_t *)header, header_len}, bytes_of(TOPIC_HEADER)) ||
-        topic_len <= 0 || topic_len >= TOPIC_SIZE) {
+    const struct bytes topic = take_header(&record, TOPIC_HEADER);
+    const struct bytes stamp = take_header(&record, STAMP_HEADER);
+    if (topic.len == 0 || topic.len >= TOPIC_SIZE) {
         return NULL;
     }
-    record.headers_len = (uint32_t)(end - record.headers);
-    record.header_count--;
 
-    size_t size = sizeof(struct retained) + (size_t)topic_len + 1 + record.key_len +
-                  record.value_len + record.headers_len;
+    size_t size = sizeof(struct retained) + topic.len + 1 + record.key_len + record.value_len +
+                  record.headers_len;
     bool fits = store->bytes + size <= 2 * store->bytes_max;
     struct retained *message = fits ? malloc(size) : NULL;
     if (message == NULL) {
@@ -152,8 +180,15 @@ static struct retained *message_new(struct store *store, const struct sti_record
     record.key = keep(&at, record.key, record.key_len);
     record.value = keep(&at, record.value, record.value_len);
     record.headers = keep(&at, record.headers, record.headers_len);
-    message->topic = keep(&at, topic, (size_t)topic_len);
+    message->topic = keep(&at, topic.data, topic.len);
     *at = '\0';
+
+    (void)mqtt_stamp_find(store->binding, store->topic, &store->stamp);
+    message->stamp = mqtt_stamp_decode(stamp, &store->stamp);
+    if (!mqtt_stamp_is_known(&message->stamp)) {
+        store->has_leftovers |=
+            mqtt_stamp_find(store->binding, message->topic, &message->stamp) != STI_OK;
+    }
 
     message->name = (struct bytes){record.key, record.key_len};
     message->record = record;
@@ -176,6 +211,9 @@ static void message_set(struct store *store, struct bytes name, struct retained 
     } else if (message != NULL) {
         mqtt_index_insert(&store->messages, at, &message->name);
     }
+    if (message != NULL) {
+        store->first_expiry_ms = MIN(store->first_expiry_ms, message->expires_ms);
+    }
     pthread_mutex_unlock(&store->mu);
 
     store->bytes += message != NULL ? message->size : 0;
@@ -186,15 +224,19 @@ static void message_set(struct store *store, struct bytes name, struct retained 
 bool mqtt_store_visit(struct store *store, struct bytes prefix, struct bytes from,
                       bool (*visit)(void *arg, const struct retained *message), void *arg)
 {
+    struct stamp_scan scan = {.gateway = store->binding};
     bool continues = true;
 
     pthread_mutex_lock(&store->mu);
     size_t at = mqtt_index_lower_bound(&store->messages, from.len > 0 ? from : prefix);
     for (; continues && at < store->messages.count; at++) {
-        if (!bytes_begin_with(message_at(store, at)->name, prefix)) {
+        struct retained *message = message_at(store, at);
+        if (!bytes_begin_with(message->name, prefix)) {
             break;
         }
-        continues = visit(arg, message_at(store, at));
+        if (mqtt_stamp_is_current(&scan, message->topic, &message->stamp)) {
+            continues = visit(arg, message);
+        }
     }
     pthread_mutex_unlock(&store->mu);
 
@@ -351,6 +393,7 @@ static int subscribe(struct store *store)
     store->gateway->unsubscribe(store->client, SUBSCRIPTION_TAG);
     messages_clear(store);
     store->last_offset = -1;
+    store->swept_index = 0;
     store->is_stale = store->has_caught_up = store->has_dropped = false;
 
     int rc =
@@ -397,7 +440,7 @@ static uint64_t growth_of(const struct store_request *request, const struct reta
 
     /* A value of the same size always replaces the old one, even in a store that is full. */
     uint64_t len = message->value_len;
-    for (size_t i = 1; i < message->header_count; i++) {
+    for (size_t i = OWN_HEADERS; i < message->header_count; i++) {
         len += (uint64_t)message->headers[i].name_len + message->headers[i].value_len;
     }
     if (old != NULL) {
@@ -409,33 +452,88 @@ static uint64_t growth_of(const struct store_request *request, const struct reta
            message->header_count * HEADER_PREFIX_BYTES;
 }
 
-/* Put tombstones for expired messages at the start of the round. @return the bytes that they free */
+/* Put a tombstone at the start of the round. It is released, so the end of the round frees it. */
+static void round_add_tombstone(struct store *store, struct bytes name)
+{
+    struct store_request *tombstone = sti_xcheck(calloc(1, sizeof *tombstone + name.len));
+
+    tombstone->message =
+        (struct sti_gateway_message){.struct_size = sizeof tombstone->message,
+                                     .topic = store->topic,
+                                     .key = memcpy(tombstone + 1, name.data, name.len),
+                                     .key_len = name.len};
+    tombstone->is_released = tombstone->is_own = true;
+    tombstone->next = store->round;
+    store->round = tombstone;
+}
+
+/* Add tombstones for expired messages to the round. @return the bytes that they free */
 static uint64_t clear_expired(struct store *store, int64_t now_ms)
 {
+    int64_t first_expiry_ms = INT64_MAX;
     uint64_t freed = 0;
 
-    for (size_t i = 0, count = 0; i < store->messages.count && count < TOMBSTONES_MAX; i++) {
+    for (size_t i = 0, count = 0; i < store->messages.count; i++) {
         const struct retained *message = message_at(store, i);
-        if (message->expires_ms > now_ms) {
+
+        first_expiry_ms = MIN(first_expiry_ms, message->expires_ms); /* a tombstone can fail */
+        if (message->expires_ms <= now_ms && count++ < TOMBSTONES_MAX) {
+            round_add_tombstone(store, message->name);
+            freed += message->size;
+        }
+    }
+
+    pthread_mutex_lock(&store->mu);
+    store->first_expiry_ms = first_expiry_ms;
+    pthread_mutex_unlock(&store->mu);
+    return freed;
+}
+
+static void ignore_topic(void *arg, const struct sti_gateway_topic_info *topic)
+{
+    (void)arg, (void)topic;
+}
+
+/* @return the index of the cluster state; swept_index if no sweep is due */
+static uint64_t index_to_sweep(const struct store *store)
+{
+    return store->gateway->list_topics(store->gateway_self, store->swept_index, ignore_topic, NULL);
+}
+
+/* Begin a round that clears the messages of deleted topics, if there are any. */
+static void sweep(struct store *store)
+{
+    uint64_t index = index_to_sweep(store);
+    if (index == store->swept_index) {
+        return;
+    }
+
+    struct stamp_scan scan = {.gateway = store->binding};
+    int64_t now_ms = sti_now_ms(store->host);
+    store->swept_index = index;
+    store->has_leftovers = false;
+
+    pthread_mutex_lock(&store->mu);
+    for (size_t i = 0, count = 0; i < store->messages.count && count < TOMBSTONES_MAX; i++) {
+        struct retained *message = message_at(store, i);
+        if (mqtt_stamp_is_current(&scan, message->topic, &message->stamp)) {
             continue;
         }
 
-        /* It is released, so the end of the round frees it. */
-        struct store_request *tombstone =
-            sti_xcheck(calloc(1, sizeof *tombstone + message->name.len));
-        tombstone->message = (struct sti_gateway_message){
-            .struct_size = sizeof tombstone->message,
-            .topic = store->topic,
-            .key = memcpy(tombstone + 1, message->name.data, message->name.len),
-            .key_len = message->name.len};
-        tombstone->is_released = true;
-        tombstone->next = store->round;
-        store->round = tombstone;
-
-        freed += message->size;
-        count++;
+        /* A topic can also be missing because this node is behind the others. */
+        bool has_existed = mqtt_stamp_is_known(&message->stamp)
+                               ? message->stamp.created_index <= index
+                               : message->record.timestamp < now_ms - TOPIC_LAG_MS;
+        store->has_leftovers = true;
+        if (has_existed && scan.status != STI_E_UNAVAILABLE) {
+            round_add_tombstone(store, message->name);
+            count++;
+        }
     }
-    return freed;
+    pthread_mutex_unlock(&store->mu);
+
+    store->next_write = store->round;
+    store->step = store->round != NULL ? WRITING : IDLE;
 }
 
 /* Decide which writes of the round fit. */
@@ -443,20 +541,22 @@ static void admit_writes(struct store *store)
 {
     int64_t now_ms = sti_now_ms(store->host);
     uint64_t added = 0, freed = 0;
-    bool has_cleared = false;
+    bool may_clear = store->first_expiry_ms <= now_ms;
 
+    (void)mqtt_stamp_find(store->binding, store->topic, &store->stamp);
     for (struct store_request *request = store->round; request != NULL; request = request->next) {
         if (!is_write(request)) {
             continue;
         }
         request->message.topic = store->topic;
+        mqtt_stamp_encode(&request->stamp, &store->stamp, request->stamp_header);
 
         /* The room of an expired message counts only once: when clear_expired frees it. */
         const struct retained *old = message_find(store, name_of(request));
         uint64_t growth = growth_of(request, old != NULL && old->expires_ms > now_ms ? old : NULL);
         uint64_t needed = store->bytes + added + growth;
-        if (growth > 0 && needed > store->bytes_max && !has_cleared) {
-            has_cleared = true;
+        if (growth > 0 && needed > store->bytes_max && may_clear) {
+            may_clear = false;
             freed = clear_expired(store, now_ms);
         }
         if (growth == 0 || needed <= store->bytes_max + freed) {
@@ -528,12 +628,17 @@ static void round_report(struct store *store)
 {
     const struct sti_host *host = store->host;
     const char *fault = NULL;
+    bool has_clients = false;
 
     for (struct store_request *request = store->round; request != NULL; request = request->next) {
         int code = request->result.code;
+        has_clients |= !request->is_own;
         if (code != STI_OK && code != STI_E_RESOURCE_EXHAUSTED && code != STI_E_MESSAGE_TOO_LARGE) {
             fault = request->result.msg;
         }
+    }
+    if (!has_clients) {
+        return;
     }
     if (fault == NULL && store->has_dropped) {
         fault = "this node lacks retained messages: they need over twice " RETAINED_LIMIT_OPTION;
@@ -643,6 +748,9 @@ static bool advance(struct store *store)
         }
         round_report(store);
         round_end(store);
+        if (!has_failed) {
+            sweep(store);
+        }
         break;
     }
     return true;
@@ -666,6 +774,12 @@ static void run_stop(struct store *store)
     round_end(store);
     round_take(store);
     round_end(store);
+
+    /* A tick that is on its way posts the task again. */
+    if (store->is_timer_armed && !store->host->timer_cancel(store->host->ctx, &store->timer)) {
+        return;
+    }
+    store->is_timer_armed = false;
 
     /* A wake may have posted the task once more, and only its last run may end the strand. */
     if (atomic_exchange(&store->is_posted, true)) {
@@ -700,14 +814,46 @@ static void run(struct sti_task *task)
     }
 }
 
+static void timer_arm(struct store *store)
+{
+    store->is_timer_armed = true;
+    store->host->timer_arm(store->host->ctx, &store->timer, sti_now_us(store->host) + TICK_US);
+}
+
+/* Ask for a sync if a sweep is due, since a node may have no clients that do. */
+static void tick(struct sti_task *task)
+{
+    struct store *store =
+        (struct store *)(void *)((char *)task - offsetof(struct store, timer.task));
+
+    store->is_timer_armed = false;
+    if (atomic_load(&store->is_stopping)) {
+        post(store);
+        return;
+    }
+
+    if (store->has_leftovers) {
+        store->swept_index = 0;
+    }
+    if (store->step == IDLE &&
+        mqtt_stamp_find(store->binding, store->topic, &store->stamp) == STI_OK &&
+        index_to_sweep(store) != store->swept_index) {
+        struct store_request *sync = mqtt_store_sync_new(NULL);
+        sync->is_own = true;
+        mqtt_store_submit(store, sync);
+        mqtt_store_release(store, sync);
+    }
+    timer_arm(store);
+}
+
 /* ---- requests -------------------------------------------------------------------------------- */
 
 struct store_request *mqtt_store_write_new(struct store *store, const struct sti_connection *conn,
                                            struct bytes name,
                                            const struct sti_gateway_message *message)
 {
-    size_t count = 1 + message->header_count, topic_len = strlen(message->topic);
-    size_t size = sizeof(struct store_request) + count * sizeof *message->headers + topic_len +
+    size_t count = OWN_HEADERS + message->header_count, topic_size = strlen(message->topic) + 1;
+    size_t size = sizeof(struct store_request) + count * sizeof *message->headers + topic_size +
                   name.len + message->value_len;
     for (size_t i = 0; i < message->header_count; i++) {
         size += (size_t)message->headers[i].name_len + message->headers[i].value_len;
@@ -721,12 +867,18 @@ struct store_request *mqtt_store_write_new(struct store *store, const struct sti
 
     uint8_t *at = (uint8_t *)(request->headers + count);
     request->headers[0] = (struct sti_record_header){.name = TOPIC_HEADER,
-                                                     .value = keep(&at, message->topic, topic_len),
+                                                     .value = keep(&at, message->topic, topic_size),
                                                      .name_len = sizeof TOPIC_HEADER - 1,
-                                                     .value_len = (uint32_t)topic_len};
-    for (size_t i = 1; i < count; i++) {
+                                                     .value_len = (uint32_t)topic_size - 1};
+    request->headers[1] = (struct sti_record_header){.name = STAMP_HEADER,
+                                                     .value = request->stamp_header,
+                                                     .name_len = sizeof STAMP_HEADER - 1,
+                                                     .value_len = STAMP_HEADER_BYTES};
+    (void)mqtt_stamp_find(store->binding, message->topic, &request->stamp);
+
+    for (size_t i = OWN_HEADERS; i < count; i++) {
         struct sti_record_header *header = &request->headers[i];
-        *header = message->headers[i - 1];
+        *header = message->headers[i - OWN_HEADERS];
         header->name = keep(&at, header->name, header->name_len);
         header->value = keep(&at, header->value, header->value_len);
     }
@@ -753,12 +905,37 @@ struct store_request *mqtt_store_sync_new(const struct sti_connection *conn)
     return request;
 }
 
+int mqtt_store_check(struct store *store, struct store_request *write, bool needs_room)
+{
+    int rc = STI_OK;
+
+    pthread_mutex_lock(&store->mu);
+    if (store->queued_bytes >= QUEUE_BYTES_MAX) {
+        rc = STI_E_THROTTLED;
+    } else if (needs_room && store->first_expiry_ms > write->message.timestamp_ms) {
+        uint64_t growth = growth_of(write, message_find(store, name_of(write)));
+        if (growth > 0 && store->bytes + growth > store->bytes_max) {
+            rc = STI_E_RESOURCE_EXHAUSTED;
+            store->refusals++;
+        }
+    }
+    pthread_mutex_unlock(&store->mu);
+
+    write->has_place = rc == STI_OK;
+    return rc;
+}
+
 void mqtt_store_submit(struct store *store, struct store_request *request)
 {
     request->is_submitted = true;
 
+    /* Its message may have created the topic. */
+    if (is_write(request) && !mqtt_stamp_is_known(&request->stamp)) {
+        (void)mqtt_stamp_find(store->binding, request->headers[0].value, &request->stamp);
+    }
+
     pthread_mutex_lock(&store->mu);
-    bool has_room = store->queued_bytes < QUEUE_BYTES_MAX;
+    bool has_room = request->has_place || store->queued_bytes < QUEUE_BYTES_MAX;
     if (has_room) {
         *store->queue_end = request;
         store->queue_end = &request->next;
@@ -808,7 +985,9 @@ struct store *mqtt_store_new(const struct sti_host *host, const struct sti_bindi
     struct store *store = sti_xcheck(calloc(1, sizeof *store));
 
     store->host = host;
+    store->binding = gateway;
     store->bytes_max = bytes_max;
+    store->first_expiry_ms = INT64_MAX;
     if (gateway != NULL) {
         store->gateway = sti_gateway_of(gateway);
         store->gateway_self = gateway->self;
@@ -818,6 +997,7 @@ struct store *mqtt_store_new(const struct sti_host *host, const struct sti_bindi
 
     store->queue_end = &store->queue;
     store->task.run = run;
+    store->timer = (struct sti_timer){.task.run = tick, .strand = &store->strand};
     store->meter.measure = measure;
     pthread_mutex_init(&store->mu, NULL);
     pthread_cond_init(&store->changed, NULL);
@@ -833,6 +1013,7 @@ int mqtt_store_reserve(struct store *store, struct sti_err *err)
                                             .name = store->topic,
                                             .settings = (const char *const[]){COMPACTED, NULL}};
 
+    timer_arm(store);
     return store->gateway->reserve_topic(store->gateway_self, store->host->instance, &topic,
                                          &store->reservation, err);
 }

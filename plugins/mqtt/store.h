@@ -3,7 +3,8 @@
  * The topic is "__plugin.INSTANCE.retained", which the broker keeps from clients. The plugin writes
  * it in its own name, but only messages that their own topics have accepted from the client. The
  * key of a record is the name of the message, and a null value clears it. Its first header,
- * mqtt-topic, names the topic whose rules apply to readers. The others are those of the message.
+ * mqtt-topic, names the topic whose rules apply to readers. The second is in stamp.h, and the others
+ * are those of the message. A message ends with its topic.
  *
  * Connections submit requests, and are woken when these are done. Any thread may call the functions
  * for requests and mqtt_store_visit.
@@ -13,7 +14,7 @@
 
 #include <stdatomic.h>
 
-#include "packet.h"
+#include "stamp.h"
 
 #define RETAINED_LIMIT_OPTION "plugins.mqtt.retained_bytes_max"
 
@@ -36,16 +37,20 @@ struct store_request {
     struct store_request *next;
     const struct sti_connection *conn; /* to wake; or NULL */
     bool is_released;
-    bool is_skipped;                    /* it is refused, and has no older message to clear */
+    bool is_own;     /* the store has made it */
+    bool has_place;  /* in the queue: mqtt_store_check has passed it */
+    bool is_skipped; /* it is refused, and has no older message to clear */
+    struct stamp stamp;
+    uint8_t stamp_header[STAMP_HEADER_BYTES];
     struct sti_gateway_message message; /* a sync has no key */
     struct sti_record_header headers[];
 };
 
-/* The lifecycle, on the main thread. A store does nothing before its first request.
+/* The lifecycle, on the main thread.
  * @param gateway  borrowed; NULL: each request fails */
 struct store *mqtt_store_new(const struct sti_host *host, const struct sti_binding *gateway,
                              uint64_t bytes_max);
-/* Have the topic claimed if it exists, without a request. The store must have a gateway. */
+/* Have the topic claimed and read if it exists, without a request. The store must have a gateway. */
 int mqtt_store_reserve(struct store *store, struct sti_err *err);
 /* Wait for the submitted requests, but at most this long. */
 void mqtt_store_drain(struct store *store, uint32_t deadline_ms);
@@ -60,7 +65,13 @@ struct store_request *mqtt_store_write_new(struct store *store, const struct sti
                                            struct bytes name,
                                            const struct sti_gateway_message *message);
 struct store_request *mqtt_store_sync_new(const struct sti_connection *conn);
-/* Queue a request. Writes take effect in this order. If too many wait, it is done at once. */
+/* Apply the limits to a write before its message is stored anywhere. Writes that are on their way
+ * can still take its room.
+ * @param needs_room  also check the memory for retained messages
+ * @return STI_OK; STI_E_THROTTLED (too many wait), STI_E_RESOURCE_EXHAUSTED */
+int mqtt_store_check(struct store *store, struct store_request *write, bool needs_room);
+/* Queue a request. Writes take effect in this order. If too many wait, one that was not checked is
+ * done at once. */
 void mqtt_store_submit(struct store *store, struct store_request *request);
 /* Give up a request at any time, at the latest in `closed`. A submitted write still takes effect. */
 void mqtt_store_release(struct store *store, struct store_request *request);
@@ -70,6 +81,7 @@ struct retained {
     struct bytes name;
     const char *topic;
     struct sti_record record;
+    struct stamp stamp; /* under the store's lock */
     int64_t expires_ms; /* as in struct marks */
     size_t size;        /* what it counts against the limit */
     uint8_t data[];

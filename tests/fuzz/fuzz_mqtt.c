@@ -114,6 +114,27 @@ static bool has_topic(void *self, const char *topic)
     return topic[0] != 'm';
 }
 
+static int find_topic(void *self, const char *topic, struct sti_gateway_topic_info *out)
+{
+    (void)self;
+    out->id[0] = (uint8_t)topic[0];
+    return STI_OK;
+}
+
+static uint64_t list_topics(void *self, uint64_t known_index,
+                            void (*visit)(void *arg, const struct sti_gateway_topic_info *topic),
+                            void *arg)
+{
+    (void)self, (void)known_index, (void)visit, (void)arg;
+    return 1;
+}
+
+static int authorize(void *self, const struct sti_gateway_access *access, struct sti_err *err)
+{
+    (void)self, (void)access, (void)err;
+    return STI_OK;
+}
+
 static int reserve_topic(void *self, const char *instance, const struct sti_gateway_topic *topic,
                          struct sti_gateway_reservation **out, struct sti_err *err)
 {
@@ -132,6 +153,9 @@ static const struct sti_gateway gateway = {.close = ignore,
                                            .sync = sync_now,
                                            .position = position,
                                            .has_topic = has_topic,
+                                           .find_topic = find_topic,
+                                           .list_topics = list_topics,
+                                           .authorize = authorize,
                                            .reserve_topic = reserve_topic};
 
 /* ---- a host without threads, time or chance */
@@ -165,6 +189,17 @@ static void host_strand_post(void *ctx, struct sti_strand *strand, struct sti_ta
     task->run(task);
 }
 
+static void host_timer_arm(void *ctx, struct sti_timer *timer, uint64_t due_us)
+{
+    (void)ctx, (void)timer, (void)due_us;
+}
+
+static bool host_timer_cancel(void *ctx, struct sti_timer *timer)
+{
+    (void)ctx, (void)timer;
+    return true;
+}
+
 static int host_bind(void *ctx, const char *iface, const char *instance, uint16_t major,
                      uint16_t minor_min, struct sti_binding *out, struct sti_err *err)
 {
@@ -192,6 +227,8 @@ static const struct sti_host host = {.struct_size = sizeof host,
                                      .strand_init = host_strand,
                                      .strand_post = host_strand_post,
                                      .strand_fini = host_strand,
+                                     .timer_arm = host_timer_arm,
+                                     .timer_cancel = host_timer_cancel,
                                      .bind = host_bind,
                                      .resource_add = host_meter,
                                      .resource_remove = host_meter,

@@ -492,6 +492,7 @@ class Retained(MqttCase):
         self.begin()
         self.create(RETAINED_TOPIC)
         self.assertIn(b"cleanup.policy", self.connected_5().next(retain("t/a", **V5))[1])
+        self.exchange(self.connected(), retain("t/a"), puback(1))
         self.visible(self.broker, "retained MQTT messages cannot be written or read")
 
     def test_a_full_store_refuses_new_names(self):
@@ -499,13 +500,15 @@ class Retained(MqttCase):
         client, value = self.connected_5(), bytes(1000)
         results = [client.next(retain(f"t/{i}", value, **V5))[1][2:3] for i in range(5)]
         self.assertEqual(results, [b""] * 3 + [b"\x97"] * 2)
-        self.assertIsNone(self.connected().next(retain("t/5", value)))
         self.assertIn("retained_bytes_max", str(self.broker.wait_log("limit_reached")))
+
+        # MQTT 3.1.1 has no refusal, and its client would repeat the message for ever after a close.
+        self.exchange(self.connected(), retain("t/5", value), puback(1))
 
         # With QoS 0 the device goes on. Its reading is stored, and an older value does not stay.
         self.exchange(client, publish("t/2", bytes(3000), flags=RETAIN, **V5) + PING, PONG)
         self.assertEqual(list(self.retained("t/#")), ["t/0", "t/1"])
-        self.assertEqual(self.stored(form="%k"), list("0123452"))
+        self.assertEqual(self.stored(form="%k"), list("01252"))
 
         for name in "t/3", "t/0", "t/0":
             self.exchange(client, retain(name, value, **V5), puback(1))

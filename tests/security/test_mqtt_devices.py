@@ -2,7 +2,7 @@
 """What devices and bridges send to the plugin mqtt with their default settings, as raw packets."""
 
 import harness
-from mqtt_case import GRANTED, REFUSED, MqttCase
+from mqtt_case import GRANTED, REFUSED, RETAINED_TOPIC, MqttCase
 from mqtt_wire import ACCEPTED, DISCONNECT, DUP, PING, PONG, PUBCOMP, PUBREC, PUBREL, QOS_2, RETAIN
 from mqtt_wire import connect, number, packet, puback, publish, suback, subscribe, text
 
@@ -88,6 +88,39 @@ class Connections(MqttCase):
         first, body = client.next(publish("t/over", b"", 2000, QOS_2, **V5))
         self.assertEqual((first, body[0]), (DISCONNECT[0], 0x93))
         self.assertEqual(self.stored(form="%k"), [])
+
+
+class RetainedMessages(MqttCase):
+    def test_they_end_with_their_topic(self):
+        self.begin('retained_bytes_max = "4K";')
+        self.create("kept")
+        client, value = self.connected_5(), bytes(3000)
+        self.exchange(client, publish("kept/a", b"1", 1, RETAIN, **V5), puback(1))
+
+        # The second time, the node has not read the messages when their topic is replaced.
+        for restarts in False, True:
+            self.exchange(self.connected_5(), publish(f"t/{restarts}", value, 1, RETAIN, **V5), puback(1))
+            if restarts:
+                self.broker.restart()
+            self.cli(self.broker, "topic", "delete", "t", "--yes")
+            self.create("t")
+            self.assertEqual(self.retained("#"), {"kept/a": b"1"})
+
+            # A tombstone gives the room back, and lets compaction remove the copy.
+            harness.until("it is cleared", lambda: self.stored(RETAINED_TOPIC, "%k").count(f"t/{restarts}") == 2)
+            self.assertEqual(self.retained("#"), {"kept/a": b"1"})
+
+    def test_no_record_waits_for_the_store(self):
+        """At a site, each wait would take seconds."""
+        self.begin(sets=["plugins.storage_mmap.journal_interval_ms=20"])
+        ids = range(1, 501)
+        messages = b"".join(publish(f"t/{i}", b"x", i, RETAIN if i % 2 else 0) for i in ids)
+        client = self.connected()
+        client.socket.sendall(messages)
+        self.receives(client, b"".join(map(puback, ids)))
+        self.assertEqual(self.stored(form="%k"), list(map(str, ids)))
+        self.assertEqual(len(self.retained("t/#")), 250)
+        self.assertLess(self.broker.metric("streamit_storage_journal_syncs_total"), 250)  # waits would take 750
 
 
 if __name__ == "__main__":
