@@ -4,9 +4,10 @@
  * follow the new connection's messages. So the new one marks the old one, which then drops its
  * will, and gets its CONNACK only when all records of the old one have their results. That includes
  * a will which was already on its way. The user is part of the key, so no user can end the
- * connection of another.
+ * connection of another. Between nodes, only stored sessions do that: see resume.c.
  */
 #include <assert.h>
+#include <sys/param.h>
 
 #include "session.h"
 
@@ -37,11 +38,6 @@ struct connect {
     uint16_t keep_alive_s;
     struct bytes properties, client_id, user, password;
     struct message will;
-};
-
-struct will {
-    struct message message; /* it points into `data` */
-    uint8_t data[];
 };
 
 /* A connection with a client ID. From its login on, it is in mqtt->clients. */
@@ -101,9 +97,6 @@ static void put_limits(struct writer *out, const struct session *session)
     for (size_t i = 0; i < sizeof limits / sizeof *limits; i++) {
         mqtt_put_property(out, &limits[i]);
     }
-    if (session->asks_for_session) {
-        mqtt_put_property(out, &(struct property){.id = SESSION_EXPIRY, .number = 0});
-    }
     if (session->has_assigned_id) {
         assert(session->client != NULL);
         const struct bytes id = bytes_of((const char *)session->client->data);
@@ -111,19 +104,20 @@ static void put_limits(struct writer *out, const struct session *session)
     }
 }
 
-/* The first byte of the body says that no session is present. */
 static void send_acceptance(struct session *session)
 {
     struct writer out = {.conn = session->conn}, properties = {0};
+    uint8_t is_present = session->is_present && !session->is_3_1; /* 3.1 has no such flag */
 
     if (session->version == MQTT_3_1_1) {
-        mqtt_put(&out, (struct bytes){(const uint8_t[]){CONNACK, 2, 0, SUCCESS}, 4});
+        mqtt_put(&out, (struct bytes){(const uint8_t[]){CONNACK, 2, is_present, SUCCESS}, 4});
         return;
     }
 
     put_limits(&properties, session);
     mqtt_put_start(&out, CONNACK, 2 + mqtt_varint_len(properties.len) + properties.len);
-    mqtt_put_u16(&out, SUCCESS);
+    mqtt_put_u8(&out, is_present);
+    mqtt_put_u8(&out, SUCCESS);
     mqtt_put_varint(&out, properties.len);
     put_limits(&out, session);
 }
@@ -188,8 +182,18 @@ static bool properties_apply(struct session *session, struct bytes properties)
     session->wants_reasons =
         !mqtt_find_property(properties, REQUEST_PROBLEM_INFORMATION, &property) ||
         property.number == 1;
-    session->asks_for_session =
-        mqtt_find_property(properties, SESSION_EXPIRY, &property) && property.number > 0;
+
+    has_limit = mqtt_find_property(properties, RECEIVE_MAXIMUM, &property);
+    session->subscriber.sent_max =
+        (uint16_t)(has_limit ? MIN(property.number, IN_FLIGHT_MAX) : IN_FLIGHT_MAX);
+
+    (void)mqtt_find_property(properties, SESSION_EXPIRY, &property);
+    session->asks_for_session = property.number > 0;
+    session->subscriber.expiry_s = property.number;
+    if (session->version != MQTT_5 && !session->starts_clean) {
+        session->subscriber.expiry_s =
+            (uint32_t)howmany(session->mqtt->conf->session_expiry_ms, 1000);
+    }
     return true;
 }
 
@@ -200,6 +204,10 @@ static struct will *will_copy(const struct message *from)
     struct bytes *parts[] = {&will->message.name, &will->message.properties,
                              &will->message.payload};
     uint8_t *at = will->data;
+
+    struct property delay;
+    (void)mqtt_find_property(from->properties, WILL_DELAY, &delay);
+    will->delay_s = delay.number;
 
     will->message = *from;
     for (size_t i = 0; i < sizeof parts / sizeof *parts; i++) {
@@ -260,6 +268,7 @@ void mqtt_handle_connect(struct session *session, struct reader body)
     }
 
     const struct connect connect = connect_parse(&body, session->version, session->is_3_1);
+    session->starts_clean = (connect.flags & CLEAN_START) != 0;
     if (!mqtt_session_check(session, &body, "CONNECT") ||
         !properties_apply(session, connect.properties)) {
         return;
@@ -268,7 +277,7 @@ void mqtt_handle_connect(struct session *session, struct reader body)
         mqtt_session_fail(session, BAD_USER_OR_PASSWORD, "the user name is too long");
         return;
     }
-    if (version == MQTT_3_1_1 && connect.client_id.len == 0 && !(connect.flags & CLEAN_START)) {
+    if (version == MQTT_3_1_1 && connect.client_id.len == 0 && !session->starts_clean) {
         mqtt_session_fail(session, CLIENT_ID_NOT_VALID, "a persistent session needs a client ID");
         return;
     }
@@ -281,6 +290,7 @@ void mqtt_handle_connect(struct session *session, struct reader body)
             return;
         }
         session->will = will_copy(&connect.will);
+        session->subscriber.has_delayed_will = session->will->delay_s > 0;
     }
 
     /* With MQTT 5, a client learns its assigned ID, and may connect again with it. */
@@ -328,7 +338,8 @@ void mqtt_connect_take_over(struct session *session)
 
 static bool is_replaced(const struct session *session)
 {
-    return session->client != NULL && atomic_load(&session->client->is_replaced);
+    return atomic_load(&session->subscriber.is_replaced) ||
+           (session->client != NULL && atomic_load(&session->client->is_replaced));
 }
 
 static bool has_predecessor(const struct session *session)
@@ -355,7 +366,15 @@ void mqtt_connect_advance(struct session *session)
 
     if (is_replaced(session)) {
         mqtt_session_fail(session, SESSION_TAKEN_OVER, "a newer connection has the same client ID");
-    } else if (session->phase == AWAITS_PREDECESSOR && !has_predecessor(session)) {
+        return;
+    }
+
+    if (session->phase == AWAITS_PREDECESSOR && !has_predecessor(session)) {
+        session->phase = AWAITS_LEDGER;
+        mqtt_resume_begin(
+            session, bytes_of(session->client != NULL ? (const char *)session->client->data : ""));
+    }
+    if (session->phase == AWAITS_LEDGER && mqtt_resume_is_done(session)) {
         session->phase = CONNECTED;
         send_acceptance(session);
     }
@@ -384,14 +403,19 @@ void mqtt_handle_disconnect(struct session *session, struct reader body)
     const uint64_t allowed = PROPERTY_BIT(SESSION_EXPIRY) | PROPERTY_BIT(REASON_STRING);
     uint8_t reason = session->version == MQTT_5 && body.len > 0 ? mqtt_take_u8(&body) : SUCCESS;
     struct property expiry;
+    bool has_expiry = false;
 
     if (body.len > 0) {
-        (void)mqtt_find_property(mqtt_take_properties(&body, session->version, allowed),
-                                 SESSION_EXPIRY, &expiry);
+        has_expiry = mqtt_find_property(mqtt_take_properties(&body, session->version, allowed),
+                                        SESSION_EXPIRY, &expiry);
         mqtt_require(&body, expiry.number == 0 || session->asks_for_session, PROTOCOL_ERROR);
     }
     if (!mqtt_session_check(session, &body, "DISCONNECT")) {
         return;
+    }
+
+    if (has_expiry) {
+        mqtt_resume_set_expiry(session, expiry.number);
     }
 
     /* With any other reason, the client asks for its will. */
@@ -407,13 +431,15 @@ void mqtt_connect_end(struct session *session)
 {
     const char *why;
 
-    if (session->will != NULL && session->phase == CONNECTED && !is_replaced(session)) {
+    if (session->will != NULL && session->phase == CONNECTED && !is_replaced(session) &&
+        !mqtt_will_delay(session)) {
         (void)mqtt_message_publish(session, &session->will->message, false, &why);
     }
 }
 
 void mqtt_connect_fini(struct session *session)
 {
+    mqtt_resume_end(session);
     if (session->client != NULL && session->phase >= AWAITS_PREDECESSOR) {
         client_remove(session->mqtt, session->client);
     }

@@ -74,7 +74,7 @@ const char *mqtt_headers_from_properties(struct headers *out, struct bytes prope
             add(out, bytes_of(header_names[property.id]), property.value);
             break;
         default:
-            break; /* the delay of a will ends with the session, which is not stored */
+            break; /* the delay of a will */
         }
     }
 

@@ -7,7 +7,7 @@
  *     mqtt-content-type, mqtt-response-topic, mqtt-correlation-data
  *     mqtt-retain            "1": the message was published with the flag RETAIN
  *     mqtt-qos               "0": it was published with QoS 0. Any other record counts as QoS 1
- *     mqtt-origin            a random number of a connection with a No Local subscription
+ *     mqtt-origin            a random number of a session with a No Local subscription
  *
  * Kafka's clients can write any header. One that is not valid in MQTT is not delivered.
  */

@@ -43,7 +43,7 @@ void *mqtt_index_get(const struct index *index, size_t at, struct bytes key)
 void mqtt_index_insert(struct index *index, size_t at, struct bytes *item)
 {
     if (index->count == index->capacity) {
-        index->capacity = index->capacity * 2 + 16;
+        index->capacity = index->capacity * 2 + 2;
         index->items = sti_xcheck(realloc(index->items, index->capacity * sizeof item));
     }
 

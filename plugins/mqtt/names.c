@@ -1,8 +1,7 @@
 /* names.c -- matches filters (section 4.7), and maps names to topics. names.h has the rules. */
 #include "names.h"
 
-/* Take the first level of a name or a filter. After its last level, rest->data is NULL. */
-static struct bytes take_level(struct bytes *rest)
+struct bytes mqtt_take_level(struct bytes *rest)
 {
     const uint8_t *slash = memchr(rest->data, '/', rest->len);
     const struct bytes level = {rest->data,
@@ -40,7 +39,7 @@ bool mqtt_is_filter(struct bytes text)
     }
 
     while (text.data != NULL) {
-        const struct bytes level = take_level(&text);
+        const struct bytes level = mqtt_take_level(&text);
         bool is_wildcard = is_char(level, '+') || (is_char(level, '#') && text.data == NULL);
         if (!is_wildcard && has_wildcard(level)) {
             return false;
@@ -57,12 +56,12 @@ bool mqtt_filter_covers(struct bytes filter, struct bytes other)
     }
 
     while (filter.data != NULL) {
-        const struct bytes level = take_level(&filter);
+        const struct bytes level = mqtt_take_level(&filter);
         if (is_char(level, '#') || other.data == NULL) {
             return is_char(level, '#');
         }
 
-        const struct bytes others = take_level(&other);
+        const struct bytes others = mqtt_take_level(&other);
         if (is_char(level, '+') ? is_char(others, '#') : !bytes_equal(level, others)) {
             return false;
         }
@@ -74,7 +73,7 @@ bool mqtt_filter_covers(struct bytes filter, struct bytes other)
 static bool filters_overlap(struct bytes a, struct bytes b)
 {
     while (a.data != NULL && b.data != NULL) {
-        const struct bytes of_a = take_level(&a), of_b = take_level(&b);
+        const struct bytes of_a = mqtt_take_level(&a), of_b = mqtt_take_level(&b);
         if (is_char(of_a, '#') || is_char(of_b, '#')) {
             return true;
         }
@@ -186,7 +185,7 @@ static bool has_whole_names_as_keys(const struct mapping *mapping, const char *t
 static bool falls_back(const struct mapping *mapping, struct bytes text)
 {
     struct bytes rest = text;
-    const struct bytes level = take_level(&rest);
+    const struct bytes level = mqtt_take_level(&rest);
     char topic[TOPIC_SIZE];
 
     bool is_reserved =
@@ -215,7 +214,7 @@ bool mqtt_map_name(const struct mapping *mapping, struct bytes name, char topic[
     }
 
     struct bytes rest = name;
-    const struct bytes level = take_level(&rest);
+    const struct bytes level = mqtt_take_level(&rest);
     if (falls_back(mapping, name)) {
         topic_copy(topic, bytes_of(mapping->fallback_topic));
         return true;
@@ -291,7 +290,7 @@ void mqtt_map_filter(const struct mapping *mapping, struct bytes filter, struct 
 
     /* A topic that is missing now can be created while the subscription lasts. */
     struct bytes rest = filter;
-    const struct bytes level = take_level(&rest);
+    const struct bytes level = mqtt_take_level(&rest);
     if (is_topic(level)) {
         topic_copy(out->first_level, level);
         sources_add(out, out->first_level);

@@ -29,6 +29,9 @@ struct mapping {
     const struct sti_binding *gateway; /* tells whether a topic exists; NULL: each one does */
 };
 
+/* Take the first level of a name or a filter. After its last level, rest->data is NULL. */
+struct bytes mqtt_take_level(struct bytes *rest);
+
 /* A name is not empty, and has no wildcard. In a filter, a wildcard is a whole level, and '#' is the
  * last one. Both functions expect what mqtt_is_text accepts. */
 bool mqtt_is_name(struct bytes text);
@@ -65,7 +68,7 @@ struct sources {
     char first_level[TOPIC_SIZE]; /* one of `topics` may point here */
 };
 
-/* For `is_all`: an expression for all topics to which names can map. */
+/* An expression for all topics to which names can map. */
 #define MQTT_ALL_TOPICS "[^_].*|_|_[^_].*"
 
 void mqtt_map_filter(const struct mapping *mapping, struct bytes filter, struct sources *out);

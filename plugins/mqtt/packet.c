@@ -190,6 +190,19 @@ bool mqtt_find_property(struct bytes properties, enum mqtt_property_id id, struc
     return false;
 }
 
+uint16_t mqtt_take_acknowledgement(struct reader *in, enum mqtt_version version)
+{
+    uint16_t id = mqtt_take_packet_id(in);
+
+    if (version == MQTT_5 && in->len > 0) {
+        (void)mqtt_take_u8(in);
+    }
+    if (in->len > 0) {
+        (void)mqtt_take_properties(in, version, PROPERTY_BIT(REASON_STRING));
+    }
+    return id;
+}
+
 /* ---- writing --------------------------------------------------------------------------------- */
 
 void mqtt_put(struct writer *out, struct bytes bytes)

@@ -145,6 +145,9 @@ struct bytes mqtt_take_text(struct reader *in);
  * @return their bytes, for mqtt_take_property */
 struct bytes mqtt_take_properties(struct reader *in, enum mqtt_version version, uint64_t allowed);
 
+/* Take the body of a PUBACK or a PUBREL, whose reason changes nothing. @return its packet ID */
+uint16_t mqtt_take_acknowledgement(struct reader *in, enum mqtt_version version);
+
 struct property {
     uint8_t id;
     uint32_t number;          /* of a property with a number */

@@ -1,8 +1,10 @@
 /* plugin.c -- mqtt: the options and the life of the protocol. README.md shows the parts. */
+#include <sys/param.h>
+
 #include "session.h"
 #include "streamit/option_row.h"
 
-enum { DRAIN_MS_MAX = 2000 };
+enum { DRAIN_MS_MAX = 2000, SUBSCRIPTIONS_PART = 8, SESSIONS_PART = 16 };
 
 static int create(const struct sti_host *host, const void *options, void **self,
                   struct sti_err *err)
@@ -26,6 +28,26 @@ static int create(const struct sti_host *host, const void *options, void **self,
     return STI_OK;
 }
 
+/* A limit from its option, or else a part of the node's memory. */
+static uint64_t limit_of(const struct sti_host *host, int64_t option, uint64_t part)
+{
+    uint64_t memory = host->node != NULL ? host->node->memory_bytes_max : 0;
+    return option >= 0 ? (uint64_t)option : (memory > 0 ? memory : UINT64_C(4) << 30) / part;
+}
+
+/* The hub comes first, because its wills use the store. */
+static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
+{
+    struct mqtt *mqtt = self;
+
+    int rc = mqtt->hub != NULL ? mqtt_hub_free(mqtt->hub, deadline_ms, err) : STI_OK;
+    if (rc != STI_OK) {
+        return rc;
+    }
+    mqtt->hub = NULL;
+    return mqtt_store_free(mqtt->store, deadline_ms, err);
+}
+
 static int start(void *self, struct sti_err *err)
 {
     struct mqtt *mqtt = self;
@@ -40,28 +62,30 @@ static int start(void *self, struct sti_err *err)
     mqtt->mapping.gateway = rc == STI_OK ? &mqtt->gateway : NULL;
     mqtt->store =
         mqtt_store_new(host, mqtt->mapping.gateway, (uint64_t)mqtt->conf->retained_bytes_max);
+    mqtt->hub = mqtt_hub_new(
+        host, mqtt->mapping.gateway, &mqtt->mapping, mqtt->store,
+        (struct hub_limits){limit_of(host, mqtt->conf->subscription_bytes_max, SUBSCRIPTIONS_PART),
+                            limit_of(host, mqtt->conf->session_bytes_max, SESSIONS_PART)});
 
     rc = mqtt->mapping.gateway == NULL ? STI_OK : mqtt_store_reserve(mqtt->store, err);
+    if (rc == STI_OK && mqtt->mapping.gateway != NULL) {
+        rc = mqtt_hub_start(mqtt->hub, err);
+    }
     if (rc != STI_OK) {
-        (void)mqtt_store_free(mqtt->store, DRAIN_MS_MAX, NULL);
+        (void)stop(mqtt, DRAIN_MS_MAX, NULL);
     }
     return rc;
 }
 
-/* The listeners have closed their connections, whose last retained messages may still wait. */
+/* The listeners have closed their connections, whose sessions and retained messages may still wait. */
 static int drain(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     const struct mqtt *mqtt = self;
     (void)err;
 
-    mqtt_store_drain(mqtt->store, deadline_ms / 2 < DRAIN_MS_MAX ? deadline_ms / 2 : DRAIN_MS_MAX);
+    mqtt_ledger_drain(mqtt->hub, MIN(deadline_ms / 4, DRAIN_MS_MAX));
+    mqtt_store_drain(mqtt->store, MIN(deadline_ms / 4, DRAIN_MS_MAX));
     return STI_OK;
-}
-
-static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
-{
-    const struct mqtt *mqtt = self;
-    return mqtt_store_free(mqtt->store, deadline_ms, err);
 }
 
 static void destroy(void *self)
@@ -97,6 +121,17 @@ static const struct sti_option *const options[] = {
         struct mqtt_conf, "retained_bytes_max", retained_bytes_max, "8M", 1024, 256 << 20, "bytes",
         "Memory for retained messages, of which each node has all. Each counts about "
         "200 bytes more than its size. When it is used up, no further name is retained."),
+    STI_OPTION_INT(
+        struct mqtt_conf, "subscription_bytes_max", subscription_bytes_max, "-1", -1,
+        INT64_C(1) << 40, "bytes",
+        "Memory for the filters of connected clients. -1: an eighth of node.memory_bytes_max."),
+    STI_OPTION_INT(struct mqtt_conf, "session_bytes_max", session_bytes_max, "-1", -1,
+                   INT64_C(1) << 40, "bytes",
+                   "Memory for stored sessions, of which each node has all. -1: a sixteenth of "
+                   "node.memory_bytes_max."),
+    STI_OPTION_INT(struct mqtt_conf, "session_expiry_ms", session_expiry_ms, "90d", 1000,
+                   (UINT32_MAX - 1) * INT64_C(1000), "ms",
+                   "How long the session of an offline client lasts, before MQTT 5."),
     NULL};
 
 static const struct sti_iface *const provides[] = {&mqtt_protocol.iface, NULL};

@@ -10,6 +10,7 @@
  * connection whose message is in its topic: each attempt would store another copy.
  *
  * With QoS 2, the packet ID is remembered until PUBREL, and a repeated PUBLISH is not stored again.
+ * A persistent session stores the ID after the record, so a crash between them causes a duplicate.
  */
 #include "headers.h"
 #include "session.h"
@@ -53,6 +54,7 @@ static bool unreleased_remove(struct session *session, uint16_t id)
         return false;
     }
 
+    mqtt_resume_note_id(session, id, false);
     session->unreleased[id / 8] &= (uint8_t) ~(1u << id % 8);
     if (--session->unreleased_count == 0) {
         free(session->unreleased);
@@ -61,20 +63,22 @@ static bool unreleased_remove(struct session *session, uint16_t id)
     return true;
 }
 
+void mqtt_publish_restore(struct session *session, const uint16_t *ids, size_t count)
+{
+    for (size_t i = 0; i < count; i++) {
+        if (!is_unreleased(session, ids[i])) {
+            unreleased_add(session, ids[i]);
+        }
+    }
+}
+
 void mqtt_handle_pubrel(struct session *session, struct reader body)
 {
-    uint16_t id = mqtt_take_packet_id(&body);
-
-    if (session->version == MQTT_5 && body.len > 0) {
-        (void)mqtt_take_u8(&body); /* the reason changes nothing */
-    }
-    if (body.len > 0) {
-        (void)mqtt_take_properties(&body, session->version, PROPERTY_BIT(REASON_STRING));
-    }
+    uint16_t id = mqtt_take_acknowledgement(&body, session->version);
 
     if (mqtt_session_check(session, &body, "PUBREL")) {
         bool is_known = unreleased_remove(session, id);
-        mqtt_session_respond(session, PUBCOMP, id, is_known ? SUCCESS : PACKET_ID_NOT_FOUND, NULL);
+        mqtt_reply_to_qos_2(session, PUBCOMP, id, is_known ? SUCCESS : PACKET_ID_NOT_FOUND);
     }
 }
 
@@ -132,10 +136,15 @@ static void acknowledge(struct session *session, uint64_t tag, enum mqtt_reason 
     }
 
     if (reason == SUCCESS) {
-        if (id != 0) {
+        if (id != 0 && type == PUBREC) {
+            mqtt_reply_to_qos_2(session, type, id, SUCCESS);
+        } else if (id != 0) {
             mqtt_session_respond(session, type, id, SUCCESS, NULL);
         }
         return;
+    }
+    if (type == PUBREC) {
+        (void)unreleased_remove(session, id);
     }
     if (tag & TAG_WILL) {
         log_failure(session, "the will of an MQTT client has failed", why);
@@ -145,9 +154,6 @@ static void acknowledge(struct session *session, uint64_t tag, enum mqtt_reason 
     if (session->version == MQTT_5 && id != 0 && reason != SERVER_BUSY) {
         log_failure(session, "an MQTT message was refused", why);
         mqtt_session_respond(session, type, id, reason, why);
-        if (type == PUBREC) {
-            (void)unreleased_remove(session, id);
-        }
         return;
     }
 
@@ -163,6 +169,9 @@ void mqtt_publish_result(struct session *session, uint64_t tag, int status,
                          const struct sti_err *err)
 {
     session->record_count--;
+    if (status == STI_OK && (tag & TAG_QOS_2) && is_unreleased(session, (uint16_t)tag)) {
+        mqtt_resume_note_id(session, (uint16_t)tag, true);
+    }
     if (!(tag & TAG_QUEUED)) {
         acknowledge(session, tag, reason_of(status), err->msg);
         return;
@@ -299,29 +308,25 @@ static enum mqtt_reason retain(struct session *session, const struct message *me
     return QUOTA_EXCEEDED;
 }
 
-enum mqtt_reason mqtt_message_publish(struct session *session, const struct message *message,
-                                      bool dry_run, const char **why)
+enum mqtt_reason mqtt_message_convert(const struct mapping *mapping, const struct message *message,
+                                      const char *origin, struct converted *out, const char **why)
 {
-    char topic[TOPIC_SIZE];
-    struct headers headers;
     struct bytes key;
 
-    if (!mqtt_map_name(&session->mqtt->mapping, message->name, topic, &key)) {
+    out->topic[0] = '\0';
+    if (!mqtt_map_name(mapping, message->name, out->topic, &key)) {
         *why = "the name fits no topic: its first level must be a valid name of a topic, unless a "
                "rule or the fallback topic takes it";
-        return dry_run && mqtt_is_state_of_bridge(message->name) ? SUCCESS : NAME_INVALID;
+        return NAME_INVALID;
     }
     if (message->retain && message->name.len > RETAINED_NAME_MAX) {
         *why = "the name of a retained message may have at most 1,024 bytes";
         return NAME_INVALID;
     }
-    *why = mqtt_headers_from_properties(&headers, message->properties, message->retain,
-                                        message->qos, session->origin);
+    *why = mqtt_headers_from_properties(&out->headers, message->properties, message->retain,
+                                        message->qos, origin);
     if (*why != NULL) {
         return IMPLEMENTATION_ERROR;
-    }
-    if (dry_run) {
-        return SUCCESS;
     }
 
     /* What clears a retained message is also Kafka's way to delete a key. */
@@ -329,18 +334,35 @@ enum mqtt_reason mqtt_message_publish(struct session *session, const struct mess
 
     /* A name keeps its order by staying in one partition, also if it gives no key. */
     int32_t partition = key.data != NULL ? STI_PARTITION_ANY : 0;
-    const struct sti_gateway_message record = {.struct_size = sizeof record,
+    out->record = (struct sti_gateway_message){.struct_size = sizeof out->record,
                                                .partition = partition,
-                                               .topic = topic,
+                                               .topic = out->topic,
                                                .key = key.data,
                                                .key_len = key.len,
                                                .value = is_tombstone ? NULL : message->payload.data,
                                                .value_len = message->payload.len,
-                                               .headers = headers.items,
-                                               .header_count = headers.count};
+                                               .headers = out->headers.items,
+                                               .header_count = out->headers.count};
+    return SUCCESS;
+}
+
+enum mqtt_reason mqtt_message_publish(struct session *session, const struct message *message,
+                                      bool dry_run, const char **why)
+{
+    struct converted converted;
+
+    enum mqtt_reason reason = mqtt_message_convert(&session->mqtt->mapping, message,
+                                                   session->subscriber.origin, &converted, why);
+    if (dry_run && converted.topic[0] == '\0' && mqtt_is_state_of_bridge(message->name)) {
+        return SUCCESS;
+    }
+    if (dry_run || reason != SUCCESS) {
+        return reason;
+    }
+
     uint64_t tag = tag_of(message);
     if (message->retain) {
-        enum mqtt_reason reason = retain(session, message, &record, why);
+        reason = retain(session, message, &converted.record, why);
         if (reason != SUCCESS) {
             return reason;
         }
@@ -351,7 +373,7 @@ enum mqtt_reason mqtt_message_publish(struct session *session, const struct mess
     }
 
     session->record_count++;
-    session->conn->publish(session->conn, &record, tag);
+    session->conn->publish(session->conn, &converted.record, tag);
     return SUCCESS;
 }
 

@@ -95,13 +95,30 @@ bool mqtt_session_check(struct session *session, struct reader *body, const char
     return false;
 }
 
-/* Each callback but `record` and the last two ends with this. */
+/* Do what the subscriber of a connected client waits for. */
+static void subscriber_advance(struct session *session, bool is_woken)
+{
+    if (session->ledger_sync != 0 && is_woken) {
+        mqtt_resume_verify(session);
+    }
+    if (session->suback != NULL) {
+        mqtt_subscribe_advance(session);
+    }
+    if (session->reply_bytes > 0) {
+        mqtt_replies_advance(session);
+    }
+    if (is_woken && !atomic_load(&session->subscriber.is_replaced)) {
+        mqtt_deliver_turn(session);
+    }
+}
+
+/* Each callback but the last two ends with this. */
 static void session_advance(struct session *session, bool is_woken)
 {
     mqtt_connect_advance(session);
     mqtt_publish_advance(session);
-    if (!session->is_closing) {
-        mqtt_subscribe_advance(session, is_woken);
+    if (session->phase == CONNECTED && !session->is_closing) {
+        subscriber_advance(session, is_woken);
     }
 
     if (session->record_count == 0 && session->goodbye != NULL) {
@@ -117,11 +134,12 @@ static void session_advance(struct session *session, bool is_woken)
 
     /* A retained message must not follow a newer one of the same name. */
     session->awaits_quiet &= !mqtt_session_is_quiet(session);
-    bool holds_input =
-        session->phase == AWAITS_PREDECESSOR || session->awaits_quiet || session->suback != NULL;
-    bool holds_records = session->suback != NULL || session->replay != NULL;
-    session->conn->hold(session->conn, (holds_input ? STI_HOLD_INPUT : 0) |
-                                           (holds_records ? STI_HOLD_RECORDS : 0));
+    bool holds_input = session->phase == AWAITS_PREDECESSOR || session->phase == AWAITS_LEDGER ||
+                       session->awaits_quiet || session->suback != NULL ||
+                       mqtt_replies_are_full(session);
+    bool has_filters = session->subscriber.filters.count > 0; /* only this thread changes them */
+    session->conn->hold(session->conn,
+                        (holds_input ? STI_HOLD_INPUT : 0) | (has_filters ? STI_HOLD_OPEN : 0));
 }
 
 /* ---- packets --------------------------------------------------------------------------------- */
@@ -135,6 +153,10 @@ static bool handle_packet(struct session *session, uint8_t type, struct reader b
     }
     if ((type & 0xf0) == PUBLISH) {
         return mqtt_handle_publish(session, type, body);
+    }
+    if (type == PUBACK) {
+        mqtt_handle_puback(session, body);
+        return true;
     }
     if (session->writes != NULL) {
         return false;
@@ -233,26 +255,6 @@ static void on_published(const struct sti_connection *conn, uint64_t tag, int st
     session_advance(conn->state, false);
 }
 
-static void on_subscribed(const struct sti_connection *conn, uint64_t tag)
-{
-    mqtt_subscribe_result(conn->state, tag, STI_OK, NULL);
-    session_advance(conn->state, false);
-}
-
-static void on_unsubscribed(const struct sti_connection *conn, uint64_t tag, int status,
-                            const struct sti_err *err)
-{
-    mqtt_subscribe_result(conn->state, tag, status, err);
-    session_advance(conn->state, false);
-}
-
-static void on_record(const struct sti_connection *conn, uint64_t tag, const char *topic,
-                      int32_t partition, const struct sti_record *record)
-{
-    (void)partition;
-    mqtt_subscribe_deliver(conn->state, tag, topic, record);
-}
-
 static void on_woken(const struct sti_connection *conn)
 {
     session_advance(conn->state, true);
@@ -300,7 +302,6 @@ static void on_closed(const struct sti_connection *conn)
 
     mqtt_connect_fini(session);
     mqtt_publish_fini(session);
-    mqtt_subscribe_fini(session);
     free(session->goodbye);
 }
 
@@ -312,8 +313,5 @@ const struct sti_protocol mqtt_protocol = {.iface = STI_PROTOCOL_IFACE,
                                            .closed = on_closed,
                                            .logged_in = on_logged_in,
                                            .published = on_published,
-                                           .subscribed = on_subscribed,
-                                           .record = on_record,
-                                           .unsubscribed = on_unsubscribed,
                                            .woken = on_woken,
                                            .ending = on_ending};
