@@ -36,6 +36,7 @@ streamit_test(security_mqtt LABELS integration security threads COMMAND test_mqt
 streamit_test(security_mqtt_rules LABELS integration security threads slow COMMAND test_mqtt.py Rules Slow)
 streamit_test(security_mqtt_site LABELS integration security release slow COMMAND test_mqtt.py Site)
 streamit_test(security_mqtt_cluster LABELS integration security cluster kafka COMMAND test_mqtt_clients.py)
+streamit_test(security_mqtt_sessions LABELS integration security threads COMMAND test_mqtt_sessions.py)
 streamit_scripts(security http_records LABELS integration security cluster kafka)
 streamit_test(security_flood LABELS integration security COMMAND test_flood.py Quick)
 streamit_test(security_flood_complete LABELS integration security release full TIMEOUT 3600 COMMAND test_flood.py Complete)
