@@ -24,10 +24,10 @@ CONNECTIONS, PUBLISHERS, ROUNDS, SECONDS = 5000, 50, 3, 2
 SETTINGS = f"QoS 1, 100 B, no subscriber: only StreamIt stores the messages. Medians of {ROUNDS} rounds of {SECONDS} s."
 
 
-def start_streamit(stack, folder):
+def start_streamit(stack, folder, sets=measure.ONROLL):
     port = measure.free_port()
     plugins = f'mqtt: {{ }}; transport_tcp: {{ protocol = "mqtt"; port = {port}; }};'
-    node = harness.Node(folder, sets=measure.ONROLL, config=harness.with_plugins(folder, plugins)).start()
+    node = harness.Node(folder, sets=sets, config=harness.with_plugins(folder, plugins)).start()
     stack.callback(node.kill)
     measure.run([harness.CLI, "--server", node.server, "topic", "create", "bench", "--partitions", 1])
     return node.process.pid, port

@@ -216,6 +216,11 @@ SERVICES = {
         "mqtt.py",
         "Messages have 100 B, QoS 1 and no subscriber, so only StreamIt stores them. A figure is a median of 3 rounds.",
     ),
+    "mqtt_fleet": (
+        "MQTT for a fleet",
+        "mqtt_fleet.py",
+        "Messages have 100 B and QoS 1, and devices have sessions. StreamIt syncs each message; Mosquitto stores none.",
+    ),
 }
 SERVICE_TEXT = """## {title}
 

@@ -1,19 +1,11 @@
-"""An MQTT client that acknowledges only when a test says so, and the fixture for tests of sessions.
-
-    device = self.device("pump", "t/pump/#")        a stored session with one filter
-    device.leave()
-    self.send("t/pump/valve", "open")
-    self.gets(self.resumed("pump"), "open")
-"""
+"""An MQTT client that reads the packets of a server, and acknowledges a message only when it is told to."""
 
 import collections
 import contextlib
 
 import mqtt_wire
-from mqtt_case import MqttCase
 from mqtt_wire import CONNACK, DISCONNECT, DUP, PING, PONG, PUBACK, PUBLISH, RETAIN, SUBACK, UNSUBACK, number
 
-SESSIONS_TOPIC = "__plugin.mqtt.sessions"
 HOUR_S = 3600
 MESSAGE_EXPIRY, SUBSCRIPTION_ID, SESSION_EXPIRY, WILL_DELAY, RECEIVE_MAX, PACKET_MAX = 2, 0x0B, 0x11, 0x18, 0x21, 0x27
 USER_PROPERTY = 0x26
@@ -176,49 +168,3 @@ class Device:
             while each := self.connection.next():
                 reason = each[1][0] if each[0] == DISCONNECT[0] else reason
         return reason
-
-
-class SessionCase(MqttCase):
-    """To show that a message does not arrive, a test sends a later one to the same partition, and gets that first."""
-
-    login = ()  # of the devices, unless a call names another one
-    sender = ()  # the login of `send`
-
-    def connect(self, client_id, node=None, **options):
-        return Device(self.open(node), client_id, **{"login": self.login, **options})
-
-    def device(self, client_id, *filters, **options):
-        """A new session that has subscribed with QoS 1."""
-        device = self.connect(client_id, **options)
-        self.assertFalse(device.present)
-        if filters:
-            self.assertEqual(device.subscribe(*filters), [1] * len(filters))
-        return device
-
-    def resumed(self, client_id, **options):
-        device = self.connect(client_id, **options)
-        self.assertTrue(device.present, f"the session of {client_id} is gone")
-        return device
-
-    def send(self, name, *values, node=None, flags=0, properties=None):
-        writer = self.connect("", node, login=self.sender, clean=True, expiry_s=0)
-        writer.publish(name, *values, flags=flags, properties=properties)
-        writer.leave()
-
-    def gets(self, device, *values):
-        """The next messages have these values. They are acknowledged."""
-        for value in values:
-            self.assertEqual(device.take().value, str(value))
-
-    def gets_in_any_order(self, device, *values):
-        self.assertCountEqual([device.take().value for _ in values], list(map(str, values)))
-
-    def gets_after_repeats(self, device, repeats, *values):
-        """After a crash, the last ones of `repeats` may come again before the values."""
-        repeated, repeats = device.values_until(values[0]), list(map(str, repeats))
-        self.assertEqual(repeated, repeats[len(repeats) - len(repeated) :])
-        self.gets(device, *values[1:])
-
-    def crash(self):
-        self.broker.kill()
-        self.broker.start()

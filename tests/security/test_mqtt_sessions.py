@@ -2,7 +2,6 @@
 """Stored sessions and delivery with QoS 1 on one node: what the standards of MQTT ask for, and what follows from a
 session being a position in the log."""
 
-import os
 import shutil
 import time
 
@@ -10,8 +9,9 @@ import harness
 import kafka_transactions
 import kafka_wire
 from mqtt_case import instances
-from mqtt_device import HOUR_S, MESSAGE_EXPIRY, PACKET_MAX, RECEIVE_MAX, SESSION_EXPIRY, SESSIONS_TOPIC
-from mqtt_device import SUBSCRIPTION_ID, WILL_DELAY, SessionCase, numeric
+from mqtt_device import HOUR_S, MESSAGE_EXPIRY, PACKET_MAX, RECEIVE_MAX, SESSION_EXPIRY, SUBSCRIPTION_ID, WILL_DELAY
+from mqtt_device import numeric
+from mqtt_session_case import PLUGIN, SESSIONS_TOPIC, SessionCase
 from mqtt_wire import DISCONNECT, DUP, PUBCOMP, PUBREC, PUBREL, QOS_2, RETAIN, listed, packet, puback, publish
 
 VERSIONS = {"3.1.1": {}, "5": {"expiry_s": HOUR_S}}
@@ -468,7 +468,7 @@ class Restarts(OneNode):
 
     def test_a_stop_and_a_reload_repeat_nothing(self):
         def replace_plugin():
-            newer = shutil.copy(os.path.join(harness.BUILD, "lib", "streamit", "mqtt.so"), self.path("newer.so"))
+            newer = shutil.copy(PLUGIN, self.path("newer.so"))
             harness.with_plugins(self.folder, instances(f'file = "{newer}";'))
             self.reload(self.broker)
 
