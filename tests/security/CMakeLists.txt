@@ -37,6 +37,7 @@ streamit_test(security_mqtt_rules LABELS integration security threads slow COMMA
 streamit_test(security_mqtt_site LABELS integration security release slow COMMAND test_mqtt.py Site)
 streamit_test(security_mqtt_cluster LABELS integration security cluster kafka COMMAND test_mqtt_clients.py)
 streamit_test(security_mqtt_sessions LABELS integration security threads COMMAND test_mqtt_sessions.py)
+streamit_test(security_mqtt_session_limits LABELS integration security COMMAND test_mqtt_session_limits.py)
 streamit_scripts(security http_records LABELS integration security cluster kafka)
 streamit_test(security_flood LABELS integration security COMMAND test_flood.py Quick)
 streamit_test(security_flood_complete LABELS integration security release full TIMEOUT 3600 COMMAND test_flood.py Complete)
