@@ -5,7 +5,8 @@
 
 It measures the memory of 5,000 idle connections, and the rate and CPU time of 50 publishers with QoS 1. Each publisher
 has one message in flight, or 20 as Mosquitto's clients do. There is no subscriber, so Mosquitto discards the messages,
-while StreamIt stores them in one partition. STREAMIT_BUILD selects another build.
+while StreamIt stores them in one partition: without syncs, and then with its default, a sync before each
+acknowledgement. STREAMIT_BUILD selects another build.
 """
 
 import contextlib
@@ -24,10 +25,10 @@ CONNECTIONS, PUBLISHERS, ROUNDS, SECONDS = 5000, 50, 3, 2
 SETTINGS = f"QoS 1, 100 B, no subscriber: only StreamIt stores the messages. Medians of {ROUNDS} rounds of {SECONDS} s."
 
 
-def start_streamit(stack, folder):
+def start_streamit(stack, folder, name="node", sets=measure.ONROLL):
     port = measure.free_port()
     plugins = f'mqtt: {{ }}; transport_tcp: {{ protocol = "mqtt"; port = {port}; }};'
-    node = harness.Node(folder, sets=measure.ONROLL, config=harness.with_plugins(folder, plugins)).start()
+    node = harness.Node(folder, name, sets=sets, config=harness.with_plugins(folder, plugins)).start()
     stack.callback(node.kill)
     measure.run([harness.CLI, "--server", node.server, "topic", "create", "bench", "--partitions", 1])
     return node.process.pid, port
@@ -98,6 +99,10 @@ def main():
         for window in (1, 20):
             with figures.part(f"{window} in flight", f"{PUBLISHERS} publishers, each with {window} in flight"):
                 compare(figures, servers, window)
+
+        servers["StreamIt"] = start_streamit(stack, folder, "synced", sets=())
+        with figures.part("synced", f"{PUBLISHERS} publishers, each with 20 in flight, synced"):
+            compare(figures, servers, 20)
 
 
 if __name__ == "__main__":
