@@ -567,7 +567,32 @@ def mqtt():
         ("cut-character", 0, wire.connect() + wire.publish(b"t/\xe6\x97", b"")),
         ("cut-name", 0, wire.connect() + wire.packet(0x30, wire.number(2), b"t")),
     ):
-        seed("mqtt", name, bytes([how, 4, len(key)]) + key + data)
+        seed("mqtt", name, bytes([how, 4, len(key)]) + key + b"\0" + data)
+
+    # Stored sessions, with PUBACKs. Each PUBLISH of the client makes the node append records.
+    acks, message = b"".join(map(wire.puback, (2, 1, 9, 3, 4))), wire.publish("t/a", b"1", 1)
+    old = wire.connect(flags=0, client_id="a") + wire.subscribe("t/#", "+/a") + message + acks + message
+    old += wire.publish("t/a", b"2", 7, wire.QOS_2) + wire.puback(7, wire.PUBREL) + wire.unsubscribe("+/a")
+    will = {"will": ("t/will", "off", False), "will_properties": b"\x18\0\0\0\1"}
+    new = wire.connect(flags=0, client_id="a", properties=b"\x11\0\0\1\0\x21\0\2", **will)
+    new += wire.subscribe("t/a", options=5, properties=b"\x0b\2") + wire.publish("t/a", b"1", 1, 0, b"") * 2
+    new += wire.subscribe("t/+", properties=b"") + wire.packet(wire.PUBACK, b"\0\1\x80", wire.listed(b"\x1f\0\1x"))
+    new += acks + wire.packet(0xE0, b"\4", wire.listed(b"\x11\0\0\0\2"))
+
+    # The format is in plugins/mqtt/saved.h.
+    saved = struct.pack(">BBiQIqQHH", 1, 3, 0, 1, 3600, 0, 2, 5, 1) + wire.text("0123456789abcdef")
+    saved += struct.pack(">IHI", 1, 7, 2) + struct.pack(">IIB", 1, 0, 1) + wire.text("t/#")
+    saved += struct.pack(">IIB", 2, 3, 1) + wire.text("+/a") + struct.pack(">II", 3, 1 << 31) + b"\1" * 16
+    saved += struct.pack(">Iqi", 0, 0, -1) + struct.pack(">IIqi", 0, 2, 2, 1) + struct.pack(">IIqi", 1, 0, 9, 0)
+    for name, how, stored, data in (
+        ("stored", 0, b"", old),
+        ("stored-5", 0, b"", new),
+        ("resumed", 0, saved, old),
+        ("resumed-5", 16, saved, new),
+        ("resumed-denied", 4, saved, old),
+        ("resumed-clean", 0, saved, wire.connect(client_id="a") + message),
+    ):
+        seed("mqtt", name, bytes([how, 25, len(key)]) + key + bytes([len(stored)]) + stored + data)
 
 
 def schema_protobuf():
