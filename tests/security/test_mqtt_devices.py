@@ -4,7 +4,7 @@
 import harness
 from mqtt_case import GRANTED, REFUSED, RETAINED_TOPIC, MqttCase
 from mqtt_wire import ACCEPTED, DISCONNECT, DUP, PING, PONG, PUBCOMP, PUBREC, PUBREL, QOS_2, RETAIN
-from mqtt_wire import connect, number, packet, puback, publish, suback, subscribe, text
+from mqtt_wire import number, packet, puback, publish, suback, subscribe, text
 
 V5 = {"properties": b""}
 STATE = "$SYS/broker/connection/hall.up/state"
