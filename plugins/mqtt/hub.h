@@ -217,6 +217,11 @@ static inline struct hub *mqtt_link_lock(void *user)
     return hub;
 }
 
+static inline bool mqtt_hub_has_peers(const struct hub *hub)
+{
+    return hub->host->node != NULL && hub->host->node->cluster_count > 0;
+}
+
 static inline const char *subscriber_user(const struct subscriber *subscriber)
 {
     return (const char *)subscriber->key.data;

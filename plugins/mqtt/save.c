@@ -258,7 +258,7 @@ static void checkpoint_write(struct hub *hub)
 
 void mqtt_sessions_tick(struct hub *hub)
 {
-    bool has_peers = hub->host->node != NULL && hub->host->node->cluster_count > 0;
+    bool has_peers = mqtt_hub_has_peers(hub);
     struct subscriber *subscriber;
 
     LIST_FOREACH(subscriber, &hub->subscribers, in_hub)

@@ -3,15 +3,21 @@
  * The plugin publishes such a will in its own name, if the rules still let its user write to the
  * topic. It is only in memory, like the will of a connection. Any newer connection of the client
  * cancels it: on this node directly, and on another one through the ledger.
+ *
+ * A node may have missed that a device has returned elsewhere. So in a cluster, each will of a stored
+ * session comes here, also without a delay, and waits until the node has read the ledger to its end.
  */
 #include <sys/param.h>
 
 #include "session.h"
 
+enum { LEDGER_WAIT_S = 60, LEDGER_POLL_US = 20000 };
+
 struct delayed_will {
     struct bytes key; /* of its session */
     struct will *will;
     uint64_t due_us;
+    uint64_t ledger_sync; /* 0 before it is due */
     char *principal, *peer, *listener;
     char origin[RANDOM_ID_SIZE];
     LIST_ENTRY(delayed_will) in_sent;
@@ -60,7 +66,11 @@ bool mqtt_will_delay(struct session *session)
     /* The end of the session ends the delay (section 3.1.3.2.2). */
     uint64_t delay_s = MIN(session->will->delay_s, subscriber->expiry_s);
     size_t cost = cost_of(key, session->will);
-    if (delay_s == 0 ||
+
+    pthread_mutex_lock(&hub->mu);
+    bool may_have_moved = subscriber->stored != NULL && mqtt_hub_has_peers(hub);
+    pthread_mutex_unlock(&hub->mu);
+    if ((delay_s == 0 && !may_have_moved) ||
         !mqtt_budget_admits(&hub->subscription_budget, subscriber_user(subscriber), cost)) {
         return false;
     }
@@ -150,6 +160,20 @@ static int will_publish(struct hub *hub, struct delayed_will *delayed, struct st
     return rc;
 }
 
+static bool awaits_ledger(struct hub *hub, struct delayed_will *delayed)
+{
+    if (!mqtt_hub_has_peers(hub)) {
+        return false;
+    }
+
+    if (delayed->ledger_sync == 0) {
+        delayed->ledger_sync = mqtt_ledger_sync(hub);
+        delayed->due_us = hub->now_us;
+    }
+    return hub->ledger.sync_done < delayed->ledger_sync &&
+           hub->now_us < delayed->due_us + LEDGER_WAIT_S * SECOND_US;
+}
+
 void mqtt_wills_step(struct hub *hub)
 {
     if (!mqtt_hub_is_due(hub, hub->will_us)) {
@@ -163,6 +187,11 @@ void mqtt_wills_step(struct hub *hub)
 
         if (!mqtt_hub_is_due(hub, delayed->due_us)) {
             hub->will_us = MIN(hub->will_us, delayed->due_us);
+            continue;
+        }
+        if (awaits_ledger(hub, delayed)) {
+            hub->will_us = MIN(hub->will_us, hub->now_us + LEDGER_POLL_US);
+            (void)mqtt_hub_is_due(hub, hub->will_us);
             continue;
         }
 

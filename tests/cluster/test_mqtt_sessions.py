@@ -86,21 +86,23 @@ class Moves(ThreeNodes):
         for node in self.nodes:
             self.assertFalse(self.connect("a", node).present)
 
-    def test_one_of_several_connections_at_the_same_time_stays(self):
+    def test_at_most_one_of_several_connections_at_the_same_time_stays(self):
+        """None of them is the newest, so each may yield to another."""
         self.device("a", "t/a").leave()
         for _ in range(5):
             connections = [self.open(node) for node in self.nodes]
             for connection in connections:
                 connection.socket.sendall(connect(flags=0, client_id="a"))
 
-            def still_open():
-                return [each for each in connections if answers(each)]
-
-            harness.until("two connections are closed", lambda: len(still_open()) <= 1)
-            self.assertEqual(len(still_open()), 1)
+            harness.until("two connections are closed", lambda: sum(map(answers, connections)) <= 1)
 
         self.send("t/a", 1)
         self.gets(self.resumed("a"), 1)
+
+    def test_the_will_of_a_device_that_does_not_return_is_published(self):
+        reader = self.device("reader", "t/will", node=self.second, clean=True)
+        self.with_will("gone", 0).vanish()
+        self.gets(reader, "gone")
 
     def test_qos_2_stores_a_message_once_across_nodes(self):
         def send(device, value, flags=0):
