@@ -50,7 +50,7 @@ class Server:
         """A device for each list of filters. All subscribe at once, so that their sessions share the syncs."""
         devices = [Device(self.open(), f"{prefix}{i}") for i in range(len(filters))]
         for device, own in zip(devices, filters):
-            device.connection.socket.sendall(mqtt_wire.subscribe(*own))
+            device.connection.socket.sendall(mqtt_wire.subscribe(*own, options=1))
         for device in devices:
             if max(device.ask(b"", mqtt_wire.SUBACK).rest[2:]) > 1:
                 raise measure.Failure(f"a subscription of one of {len(devices):,} devices was refused")

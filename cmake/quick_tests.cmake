@@ -16,6 +16,7 @@ set(STREAMIT_QUICK_TESTS
   integration_schema_guide    # the schema registry
   integration_schema_references # what a schema refers to stays, and needs a right
   security_mqtt               # devices with MQTT
+  security_mqtt_sessions      # and their stored sessions
   kafka_forwarder_records     # a site forwards to its centre
   cluster_failover            # replication, and kill -9 of a leader
   chaos_lost_acks             # no loss and no duplicate under random faults

@@ -33,4 +33,5 @@ streamit_test(cluster_disks_full LABELS integration cluster full COMMAND test_di
   Disks.test_the_whole_node_stalls_if_its_reports_have_no_effect
   Standalone.test_a_pause_during_a_stop_is_not_a_hung_disk
   Standalone.test_a_start_with_a_hung_disk)
-streamit_scripts(cluster mqtt_sessions LABELS integration cluster)
+streamit_test(cluster_mqtt_sessions LABELS integration cluster COMMAND test_mqtt_sessions.py Moves)
+streamit_test(cluster_mqtt_sessions_full LABELS integration cluster full COMMAND test_mqtt_sessions.py Failures)

@@ -60,15 +60,17 @@ static void sessions_append(void)
 {
 #define WRITER     "00000000000000aa"
 #define GENERATION "0000000000000001" WRITER
-    static const uint8_t session[] = "User:alice\0a" GENERATION, checkpoint[] = "\0" WRITER GENERATION;
+    static const uint8_t session[] = "User:alice\0a" GENERATION,
+                         checkpoint[] = "\0" WRITER GENERATION;
     const struct bytes keys[] = {
         {session, sizeof session - 1}, {checkpoint, sizeof checkpoint - 1}, input.key};
 
     for (size_t i = 0; input.saved.len > 0 && i < sizeof keys / sizeof *keys; i++) {
-        mqtt_node_append(TOPIC_SESSIONS, &(struct sti_record){.key = keys[i].data,
-                                                              .key_len = (uint32_t)keys[i].len,
-                                                              .value = input.saved.data,
-                                                              .value_len = (uint32_t)input.saved.len});
+        mqtt_node_append(TOPIC_SESSIONS,
+                         &(struct sti_record){.key = keys[i].data,
+                                              .key_len = (uint32_t)keys[i].len,
+                                              .value = input.saved.data,
+                                              .value_len = (uint32_t)input.saved.len});
     }
 }
 
@@ -168,7 +170,8 @@ static void saved_check(void)
 
     if (mqtt_saved_decode(input.saved, &first)) {
         const struct sti_string once = mqtt_saved_encode(&first);
-        FUZZ_EXPECT(mqtt_saved_decode((struct bytes){(const uint8_t *)once.data, once.len}, &second));
+        FUZZ_EXPECT(
+            mqtt_saved_decode((struct bytes){(const uint8_t *)once.data, once.len}, &second));
 
         const struct sti_string twice = mqtt_saved_encode(&second);
         FUZZ_EXPECT(once.len <= input.saved.len && twice.len == once.len);

@@ -571,12 +571,14 @@ def mqtt():
 
     # Stored sessions, with PUBACKs. Each PUBLISH of the client makes the node append records.
     acks, message = b"".join(map(wire.puback, (2, 1, 9, 3, 4))), wire.publish("t/a", b"1", 1)
-    old = wire.connect(flags=0, client_id="a") + wire.subscribe("t/#", "+/a") + message + acks + message
+    old = wire.connect(flags=0, client_id="a") + wire.subscribe("t/#", "+/a", options=1) + message + acks + message
     old += wire.publish("t/a", b"2", 7, wire.QOS_2) + wire.puback(7, wire.PUBREL) + wire.unsubscribe("+/a")
     will = {"will": ("t/will", "off", False), "will_properties": b"\x18\0\0\0\1"}
     new = wire.connect(flags=0, client_id="a", properties=b"\x11\0\0\1\0\x21\0\2", **will)
     new += wire.subscribe("t/a", options=5, properties=b"\x0b\2") + wire.publish("t/a", b"1", 1, 0, b"") * 2
-    new += wire.subscribe("t/+", properties=b"") + wire.packet(wire.PUBACK, b"\0\1\x80", wire.listed(b"\x1f\0\1x"))
+    new += wire.subscribe("t/+", options=1, properties=b"") + wire.packet(
+        wire.PUBACK, b"\0\1\x80", wire.listed(b"\x1f\0\1x")
+    )
     new += acks + wire.packet(0xE0, b"\4", wire.listed(b"\x11\0\0\0\2"))
 
     # The format is in plugins/mqtt/saved.h.

@@ -233,8 +233,8 @@ static int reader_add(struct sti_gateway_client *client, const char *name, struc
 
     *place = reader;
     place->log = &node.logs[topic_of(name)];
-    place->next = reader.next == STI_FROM_END ? place->log->end
-                                              : MIN(MAX(reader.next, 0), place->log->end);
+    place->next =
+        reader.next == STI_FROM_END ? place->log->end : MIN(MAX(reader.next, 0), place->log->end);
     wake(client);
     return STI_OK;
 }
@@ -302,7 +302,8 @@ static void reader_deliver(const struct sti_gateway_client *client, struct reade
         if (reader->follows) {
             callbacks->followed(client->user, reader->tag, &record, EPOCH);
         } else {
-            callbacks->record(client->user, reader->tag, names[reader->log - node.logs], 0, &record);
+            callbacks->record(client->user, reader->tag, names[reader->log - node.logs], 0,
+                              &record);
         }
     }
 

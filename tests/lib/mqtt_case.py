@@ -7,7 +7,7 @@ import mqtt_wire
 from mqtt_wire import ACCEPTED, CONNACK, PING, PONG, PUBLISH, RETAIN, connect, suback, subscribe
 from secured_node import SecuredNodeCase
 
-GRANTED, REFUSED = 0, 0x80  # the result of one filter in a SUBACK of 3.1.1; the plugin grants QoS 0
+GRANTED, REFUSED = 0, 0x80  # the result of one filter in a SUBACK of 3.1.1, if it asks for QoS 0
 RETAINED_TOPIC = "__plugin.mqtt.retained"
 
 

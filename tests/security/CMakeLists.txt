@@ -36,8 +36,14 @@ streamit_test(security_mqtt LABELS integration security threads COMMAND test_mqt
 streamit_test(security_mqtt_rules LABELS integration security threads slow COMMAND test_mqtt.py Rules Slow)
 streamit_test(security_mqtt_site LABELS integration security release slow COMMAND test_mqtt.py Site)
 streamit_test(security_mqtt_cluster LABELS integration security cluster kafka COMMAND test_mqtt_clients.py)
-streamit_test(security_mqtt_sessions LABELS integration security threads COMMAND test_mqtt_sessions.py)
-streamit_test(security_mqtt_session_limits LABELS integration security COMMAND test_mqtt_session_limits.py)
+streamit_test(security_mqtt_sessions LABELS integration security threads COMMAND test_mqtt_sessions.py Delivery Sessions)
+streamit_test(security_mqtt_positions LABELS integration security threads
+  COMMAND test_mqtt_sessions.py Positions Restarts Tiered)
+streamit_test(security_mqtt_session_limits LABELS integration security COMMAND test_mqtt_session_limits.py Rights Memory Reads)
+# These wait for seconds to pass, or for many records.
+streamit_test(security_mqtt_sessions_full LABELS integration security full COMMAND test_mqtt_sessions.py Times Backlogs)
+streamit_test(security_mqtt_session_limits_full LABELS integration security full
+  COMMAND test_mqtt_session_limits.py Quotas Reports Writes FullDisk)
 streamit_scripts(security mqtt_devices LABELS integration security threads)
 streamit_scripts(security http_records LABELS integration security cluster kafka)
 streamit_test(security_flood LABELS integration security COMMAND test_flood.py Quick)

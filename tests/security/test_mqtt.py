@@ -16,7 +16,7 @@ from mqtt_wire import RETAIN, UNSUBACK, connect, number, packet, puback, publish
 from mqtt_wire import user_property
 from secured_node import DENIED, PASSWORD, records, rule
 
-FILTERS_MAX, FILTER_LEN_MAX, USER_LEN_MAX, PACKET_ID_MAX = 256, 1024, 255, 65535
+FILTERS_MAX, FILTER_LEN_MAX, USER_LEN_MAX, PACKET_ID_MAX = 32768, 1024, 255, 65535
 BAD_VERSION, BAD_IDENTIFIER, BAD_LOGIN, NOT_AUTHORIZED = 1, 2, 4, 5  # in a CONNACK of 3.1.1
 RESERVED, CLEAN_SESSION, WILL_QOS_1 = 1, 2, 8  # the flags of CONNECT
 NO_LOCAL, AS_PUBLISHED, IF_NEW, NEVER = 0x04, 0x08, 0x10, 0x20  # the options of a filter
@@ -109,13 +109,13 @@ class Packets(MqttCase):
         self.exchange(client, subscribe("t/a"), suback(GRANTED))
         self.exchange(client, publish("t/a"), publish("t/a"))
 
-        # The filter behind the limit is refused.
-        free = FILTERS_MAX - len(["t/a", "later"])
-        fitting, extra = [f"t/{i}" for i in range(free)], "t/extra"
-        self.exchange(client, subscribe(*fitting, extra), suback(*[GRANTED] * free, REFUSED))
+        # The filters of a connection may have 512 KiB, and each counts 16 bytes more than its length.
+        *fitting, extra = (f"t/{i}/".ljust(1024 - 16, "a") for i in range(512))
+        self.exchange(client, subscribe(*fitting, extra), suback(*[GRANTED] * len(fitting), REFUSED))
 
         # UNSUBSCRIBE makes room for it, and ends the messages of the removed filter.
-        self.exchange(client, unsubscribe("t/a", "unknown") + subscribe(extra), suback(kind=UNSUBACK) + suback(GRANTED))
+        request = unsubscribe("t/a", fitting[0], "unknown") + subscribe(extra)
+        self.exchange(client, request, suback(kind=UNSUBACK) + suback(GRANTED))
         self.exchange(client, publish("t/a") + publish(extra), publish(extra))
 
         everything = self.subscriber("#")
@@ -160,7 +160,7 @@ class Packets(MqttCase):
             (subscribe(), "malformed SUBSCRIBE"),
             (subscribe("t", options=3), "malformed SUBSCRIBE"),
             (subscribe("t", options=NO_LOCAL), "malformed SUBSCRIBE"),
-            (subscribe(*["t"] * 1025), "too many filters"),
+            (subscribe(*["t"] * (FILTERS_MAX + 1)), "too many filters"),
             (unsubscribe(), "malformed UNSUBSCRIBE"),
         ]
         for request, reason in later_packets:
@@ -187,13 +187,6 @@ class Packets(MqttCase):
         self.exchange(client, publish("t/a", b"2", 7, QOS_2), puback(7, PUBREC))
         self.assertEqual(self.stored(), ["a=1", "a=2"])
 
-    def test_a_session_is_not_stored(self):
-        client = self.subscriber("t", flags=0, client_id="bridge")
-        self.assertEqual(client.ask(DISCONNECT), b"")
-
-        client = self.connected(flags=0, client_id="bridge")
-        self.exchange(client, publish("t") + subscribe("t/a") + publish("t/a"), suback(GRANTED) + publish("t/a"))
-
 
 class Version5(MqttCase):
     def setUp(self):
@@ -208,7 +201,7 @@ class Version5(MqttCase):
     def test_connack_declares_the_limits(self):
         limits = b"\x21" + number(1024) + b"\x27" + number(70000, 4) + b"\x2a\0"
         request = connect(client_id="a", flags=0, properties=b"\x11" + number(3600, 4))
-        self.exchange(self.open(), request, packet(CONNACK, b"\0\0", mqtt_wire.listed(limits + b"\x11" + bytes(4))))
+        self.exchange(self.open(), request, packet(CONNACK, b"\0\0", mqtt_wire.listed(limits)))
 
         assigned = [self.open().next(connect(**V5))[1][3 + len(limits) :] for _ in range(2)]
         self.assertRegex(assigned[0], b"^\x12\0\x10[0-9a-f]{16}$")
@@ -311,6 +304,7 @@ class Version5(MqttCase):
         self.exchange(writer, publish("t", bytes(51), **V5) + publish("t", bytes(50), 1, **V5), puback(1))
 
         self.receives(small, publish("t", bytes(50), **V5))
+        self.receives(reader, publish("t/old", properties=expiry(0)))  # it was there in time
         start = text("t/new") + b"\5\2"
         body = reader.next()[1]
         self.assertEqual(body[: len(start)], start)
@@ -464,8 +458,7 @@ class Retained(MqttCase):
 
         client = self.connected()
         self.exchange(client, subscribe("t/z/#", "t/a"), suback(GRANTED, GRANTED))
-        self.receives(client, b"".join(publish(name, flags=RETAIN) for name in many))
-        self.assertEqual(packet(*client.next(PING)), publish("t/a", flags=RETAIN))
+        self.receives(client, b"".join(publish(name, flags=RETAIN) for name in ["t/a", *many]))
 
     def test_the_topic_can_be_tuned_and_deleted(self):
         self.begin()
@@ -612,8 +605,8 @@ class Rules(WithUsers):
         for caller in eve, self.admin:
             self.assertEqual(caller.code("Produce", partitions=records(RETAINED_TOPIC)), DENIED)
 
-    def test_subscribers_go_on_while_a_rule_stops_the_plugin(self):
-        denial = [rule("Plugin:mqtt", "all", "topic", "*", deny=True)]
+    def test_subscribers_go_on_while_a_rule_keeps_the_plugin_from_its_retained_messages(self):
+        denial = [rule("Plugin:mqtt", "all", "topic", RETAINED_TOPIC, deny=True)]
         self.admin.call("AddAcls", acls=denial)
         self.assertEqual(self.connected_5(*self.EVE).next(retain("t/a", **V5))[1][2], 0x83)
 
@@ -623,6 +616,11 @@ class Rules(WithUsers):
         self.admin.call("RemoveAcls", acls=denial)
         self.exchange(self.connected(*self.EVE), retain("t/c"), puback(1))
         self.assertEqual(self.retained("t/#", *self.EVE), {"t/c": b"x"})
+
+    def test_a_filter_is_refused_while_a_rule_keeps_the_plugin_from_its_topic(self):
+        self.admin.call("AddAcls", acls=[rule("Plugin:mqtt", "read", "topic", "t", deny=True)])
+        self.exchange(self.connected(*self.EVE), subscribe("t/#"), suback(REFUSED))
+        self.subscriber("json/#", *self.EVE)
 
     def test_another_user_cannot_take_a_client_id_over(self):
         device = self.connected(*self.ADMIN, client_id="a")
@@ -683,7 +681,12 @@ class Slow(WithUsers):
 
         # A right that is revoked meanwhile ends them.
         self.admin.call("AddAcls", acls=self.denials("t"))
-        self.assertLess(len(readers[1].file.read()), len(expected) - 100 * len(value))
+        count, request = 0, subscribe("json")
+        while readers[1].next(request)[0] != mqtt_wire.SUBACK:
+            count, request = count + 1, b""
+        self.assertLess(count, len(names) - 100)
+        self.exchange(writer, publish("json", b"1", 1), puback(1))
+        self.receives(readers[1], publish("json", b"1"))
 
 
 class Site(MqttCase):
@@ -703,7 +706,8 @@ class Site(MqttCase):
         self.begin()
 
         for i in range(1000):
-            device = self.subscriber(f"cmnd/{i}/#", client_id=f"d{i}", keep_alive_s=600, will=(f"t/{i}", "off", True))
+            device = self.connected(flags=0, client_id=f"d{i}", keep_alive_s=600, will=(f"t/{i}", "off", True))
+            self.exchange(device, subscribe(f"t/commands/{i}/#", options=1), suback(1))
             self.exchange(device, retain(f"t/{i}", b"on"), puback(1))
 
         status = harness.read(f"/proc/{self.broker.process.pid}/status").decode()

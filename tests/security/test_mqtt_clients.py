@@ -15,7 +15,7 @@ import paho.mqtt.client as paho
 import cluster
 import harness
 from mqtt_case import GRANTED, REFUSED, RETAINED_TOPIC, MqttCase, instances
-from mqtt_wire import RETAIN, UNSUBACK, puback, publish, suback, subscribe, unsubscribe
+from mqtt_wire import PING, PONG, RETAIN, UNSUBACK, puback, publish, suback, subscribe, unsubscribe
 from secured_node import PASSWORD, rule
 
 PLUGINS = os.path.join(harness.BUILD, "tests", "plugins")
@@ -223,9 +223,12 @@ class Clients(MqttCase, cluster.ClusterCase):
         alices_idler = self.connected(*alice, node=node, tls=self.ca.context())
         self.exchange(alices_reader, subscribe("t"), suback(GRANTED))
 
-        # A revoked right closes the connection that uses it.
+        # A revoked right ends the messages of its topic.
         self.admin.call("RemoveAcls", acls=[rule("Htpasswd:alice", "read", "topic", "t")])
-        self.assertEqual(alices_reader.file.read(), b"")
+        harness.until("the node has the change", lambda: alices_reader.next(subscribe("t"))[1][-1] == REFUSED)
+        self.assertEqual(self.publish(node, "t"), 0)
+        self.assertIn("hello\n", eves_readers[1].stdout)
+        self.exchange(alices_reader, PING, PONG)
 
         # A user who has left the file loses even an idle connection.
         self.write("test.users", "")

@@ -4,6 +4,7 @@
 import json
 import time
 
+import grpc_client
 import harness
 from mqtt_case import REFUSED, instances
 from mqtt_device import HOUR_S, RECEIVE_MAX, numeric
@@ -15,6 +16,7 @@ from small_disks import DiskTest
 V5 = {"expiry_s": HOUR_S}
 EVE, BOB, ADMIN = (("eve", PASSWORD), ("bob", PASSWORD), ("admin", PASSWORD))
 NOT_AUTHORIZED, QUOTA_EXCEEDED = 0x87, 0x97
+CHECKPOINT_RECORDS = 100000
 WAITING, LOST = "streamit_mqtt_waiting_sessions", "streamit_mqtt_lost_records_total"
 
 
@@ -201,7 +203,7 @@ class Memory(WithUsers):
 
     def test_a_lower_limit_keeps_the_stored_sessions(self):
         self.start()
-        filters = {f"d{i}": f"t/{i}/".ljust(1000, "x") for i in range(80)}
+        filters = {f"d{i}": f"t/{i}/".ljust(1000, "x") for i in range(30)}
         for name, topic_filter in filters.items():
             self.device(name, topic_filter).leave()
 
@@ -350,7 +352,18 @@ class Writes(SessionCase):
         self.begin()
 
     def written(self):
-        return self.cli(self.broker, "--json", "topic", "describe", SESSIONS_TOPIC).json["partitions"][0]["end"]
+        return self.cli(self.broker, "--json", "topic", "describe", SESSIONS_TOPIC).json["partitions"][0]["log_end"]
+
+    def checkpoint(self):
+        """Produce just enough records for a checkpoint, and wait for it. Returns the number of all writes."""
+        before = self.written()
+        self.cli(self.broker, "produce", "t", "--key", "other", "--size", 1, "--count", CHECKPOINT_RECORDS)
+        with grpc_client.Client(self.broker) as client:
+            harness.until(
+                "the checkpoint, which has no user, is written",
+                lambda: any(record.key[0] == 0 for record in client.read(SESSIONS_TOPIC, 0, before)),
+            )
+        return self.written() - before
 
     def test_positions_are_written_in_groups(self):
         device, writer = self.device("a", "t/a"), self.connect("", clean=True)
@@ -381,14 +394,13 @@ class Writes(SessionCase):
         self.send("u/a", "unanswered")
         lagging.receive()
 
-        before = self.written()
+        # The first checkpoint also marks each session as caught up.
         self.cli(self.broker, "produce", "u", "--key", "other", "--size", 1, "--count", 10)
-        self.cli(self.broker, "produce", "t", "--key", "other", "--size", 1, "--count", 150000)
-        harness.until("the checkpoint is written", lambda: self.written() > before)
-        self.assertLess(self.written() - before, len(names) / 2)
+        self.checkpoint()
+        self.assertLess(self.checkpoint(), len(names) / 2)
 
         self.crash()
-        self.cli(self.broker, "topic", "delete-records", "t", "--before", 50000)
+        self.cli(self.broker, "topic", "delete-records", "t", "--before", 150000)
         for name in names:
             self.send(f"t/{name}", name)
             self.gets(self.resumed(name), name)
@@ -402,9 +414,7 @@ class Writes(SessionCase):
         self.crash()
 
         self.resumed("connected")
-        before = self.written()
-        self.cli(self.broker, "produce", "t", "--key", "other", "--size", 1, "--count", 150000)
-        harness.until("the checkpoint is written", lambda: self.written() > before)
+        self.checkpoint()
         self.crash()
         self.gets(self.resumed("away"), "waits")
 
