@@ -9,10 +9,14 @@ enum {
     AT_ONCE_MS = 5000
 };
 
+static struct bytes key_of(const struct lane *lane)
+{
+    return (struct bytes){(const uint8_t *)&lane->number, sizeof lane->number};
+}
+
 struct cursor *mqtt_cursor_find(const struct subscriber *subscriber, const struct lane *lane)
 {
-    return mqtt_index_find(&subscriber->cursors,
-                           (struct bytes){(const void *)&lane, sizeof(void *)});
+    return lane != NULL ? mqtt_index_find(&subscriber->cursors, key_of(lane)) : NULL;
 }
 
 static void cursor_unlink(struct cursor *cursor)
@@ -35,7 +39,7 @@ struct cursor *mqtt_cursor_park(struct subscriber *subscriber, struct lane *lane
     } else {
         cursor = sti_xcalloc(1, sizeof *cursor);
         cursor->lane = lane;
-        cursor->key = (struct bytes){(const void *)&cursor->lane, sizeof(void *)};
+        cursor->key = key_of(lane);
         cursor->subscriber = subscriber;
         mqtt_index_add(&subscriber->cursors, &cursor->key);
     }

@@ -58,6 +58,7 @@ struct log_reader {
 
 struct lane {
     struct topic *topic; /* NULL: the lane is closed, and the strand frees it */
+    uint64_t number;     /* from hub.clock; unlike an address, it sorts the same way in each run */
     int32_t partition;
     struct log_reader live;
     int64_t first_offset; /* of the live reader */
@@ -83,7 +84,7 @@ struct start {
 };
 
 struct cursor {
-    struct bytes key; /* the bytes of `lane` */
+    struct bytes key; /* the bytes of lane->number */
     struct lane *lane;
     struct subscriber *subscriber;
     struct place from; /* earlier records were given to the outbox, or were not wanted */

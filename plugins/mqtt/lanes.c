@@ -33,6 +33,7 @@ struct lane *mqtt_lane_new(struct hub *hub, struct topic *topic, int32_t partiti
     struct lane *lane = sti_xcalloc(1, sizeof *lane);
 
     lane->topic = topic;
+    lane->number = ++hub->clock;
     lane->partition = partition;
     lane->live = (struct log_reader){.lane = lane, .place = {from, -1}};
     mqtt_lane_touch(hub, lane);
