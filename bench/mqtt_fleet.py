@@ -29,7 +29,7 @@ import report
 import sites
 from mqtt_device import Device
 
-ROUNDS, COMMANDS, VALUE = 3, 2000, b"x" * 100
+ROUNDS, COMMANDS, VALUE = 3, 1000, b"x" * 100
 RETURNING, BACKLOG = 1000, 100000
 SITE_DEVICES = 2000
 SETTINGS = f"QoS 1, 100 B, stored sessions. StreamIt syncs; Mosquitto stores nothing. Medians of {ROUNDS} rounds."
