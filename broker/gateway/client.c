@@ -388,6 +388,8 @@ const struct sti_gateway broker_gateway_vtable = {
     .reserve_topic = gateway_reserve_topic,
     .unreserve_topic = gateway_unreserve_topic,
     .skipped_to = gateway_skipped_to,
+    .describe_partition = gateway_describe_partition,
+    .is_mirrored = gateway_is_mirrored,
 };
 
 /* ---- lifecycle ------------------------------------------------------------------------------ */

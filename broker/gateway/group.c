@@ -273,6 +273,14 @@ int64_t gateway_lag(const struct sti_gateway_partition *partition)
     return MAX(gateway_tail_end(partition->position->tail) - first, 0);
 }
 
+void gateway_describe_partition(const struct sti_gateway_partition *partition,
+                                struct sti_gateway_assignment *out)
+{
+    out->committed = partition->in_group.confirmed.offset;
+    out->committed_epoch = partition->in_group.confirmed.epoch;
+    memcpy(out->topic_id, partition->in_group.topic_id, sizeof out->topic_id);
+}
+
 /* ---- calls ---------------------------------------------------------------------------------- */
 
 static uint64_t now_us(struct member *member)

@@ -242,6 +242,7 @@ void gateway_access_audit(void *self, const struct sti_gateway_access *access);
 int gateway_charge_read(struct sti_gateway_client *client, const char *topic, uint64_t bytes,
                         uint32_t *wait_ms);
 bool gateway_has_topic(void *self, const char *topic);
+bool gateway_is_mirrored(void *self, const char *topic);
 /* Check the scope and the rules. Only a refusal is audited, because the leader audits each request.
  * @return as broker_authorize */
 int gateway_authorize(struct sti_gateway_client *client, int operation, const char *topic,
@@ -306,6 +307,8 @@ void gateway_commit(struct sti_gateway_partition *partition, int64_t offset, int
 void gateway_rewind(struct sti_gateway_partition *partition);
 void gateway_resume_partition(struct sti_gateway_partition *partition);
 int64_t gateway_lag(const struct sti_gateway_partition *partition);
+void gateway_describe_partition(const struct sti_gateway_partition *partition,
+                                struct sti_gateway_assignment *out);
 /* Let the member of a subscription join, poll, commit or leave. Call it in each poll, also after the
  * subscription was removed. With `checks`, look for deleted records. */
 void gateway_group_poll(struct sti_gateway_client *client,

@@ -183,6 +183,20 @@ bool gateway_has_topic(void *self, const char *topic)
     return exists;
 }
 
+bool gateway_is_mirrored(void *self, const char *topic)
+{
+    struct broker *broker = self;
+    if (broker_node_check_serving(broker, NULL) != STI_OK) {
+        return false;
+    }
+
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const char *mode = catalog_setting(catalog_find(image, topic), TOPIC_CONFIG_APPEND_MODE, NULL);
+    bool is_mirrored = mode != NULL && strcmp(mode, "mirror") == 0;
+    catalog_unref(image);
+    return is_mirrored;
+}
+
 /* ---- questions of a plugin about its clients ------------------------------------------------ */
 
 static bool access_is_valid(const struct sti_gateway_access *access)

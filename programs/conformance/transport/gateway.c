@@ -352,6 +352,12 @@ static int64_t on_skipped_to(struct sti_gateway_client *client, uint64_t tag, in
     return 0;
 }
 
+static bool is_mirrored(void *self, const char *topic)
+{
+    (void)self, (void)topic;
+    return false;
+}
+
 /* It assigns no partition, so no call can have a valid one. */
 const struct sti_gateway transport_gateway = {.iface = {.struct_size = sizeof transport_gateway,
                                                         .major = STI_GATEWAY_MAJOR,
@@ -379,7 +385,8 @@ const struct sti_gateway transport_gateway = {.iface = {.struct_size = sizeof tr
                                               .leave_group = on_unsubscribe,
                                               .reserve_topic = reserve_topic,
                                               .unreserve_topic = unreserve_topic,
-                                              .skipped_to = on_skipped_to};
+                                              .skipped_to = on_skipped_to,
+                                              .is_mirrored = is_mirrored};
 
 static void do_nothing(void)
 {
