@@ -391,6 +391,8 @@ const struct sti_gateway broker_gateway_vtable = {
     .find_topic = gateway_find_topic,
     .list_topics = gateway_list_topics,
     .follow = gateway_follow,
+    .describe_partition = gateway_describe_partition,
+    .is_mirrored = gateway_is_mirrored,
 };
 
 /* ---- lifecycle ------------------------------------------------------------------------------ */

@@ -47,11 +47,14 @@ void mqtt_lane_close(struct hub *hub, struct lane *lane)
 
 /* ---- riding ---------------------------------------------------------------------------------- */
 
-/* A reader with a higher epoch may have passed records that have replaced those of the cursor. */
+/* A reader with a higher epoch may have passed records that have replaced those of the cursor. And
+ * only a read at a place beyond the live reader can tell whether the log still has that place. */
 static bool can_ride(const struct log_reader *reader, const struct cursor *cursor)
 {
     const struct place at = reader->place, from = cursor->from;
-    return at.offset >= 0 && at.offset <= from.offset && (from.epoch < 0 || at.epoch <= from.epoch);
+    bool is_reached = at.offset == from.offset || (at.offset >= 0 && at.offset < from.offset &&
+                                                   from.offset <= reader->lane->live.place.offset);
+    return is_reached && (from.epoch < 0 || at.epoch <= from.epoch);
 }
 
 /* The reader that reaches a cursor first. @param takes_any  also if a new pass would be faster */
@@ -143,7 +146,7 @@ static void reader_jump(struct hub *hub, struct log_reader *reader, struct place
         if (to.offset > first) {
             mqtt_report_lost(hub, cursor->subscriber, reader->lane, first, to.offset);
         } else if (to.offset < at.offset && to.offset < cursor->from.offset &&
-                   cursor->from.epoch < 0) {
+                   cursor->from.epoch <= at.epoch) {
             cursor->from = to;
         }
     }

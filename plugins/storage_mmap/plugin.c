@@ -36,6 +36,9 @@ static const struct sti_option *const options[] = {
                    "Acknowledgements wait for the next sync. This spares a memory card. At most 1s "
                    "in a cluster. It applies from feature level 8 on."),
     STI_OPTION_INT(
+        CONF, "journal_burst_syncs", journal_burst_syncs, "0", 0, 100000, "syncs",
+        "With journal_interval_ms: so many unused syncs are saved, and later need no wait."),
+    STI_OPTION_INT(
         CONF, "idle_close_ms", idle_close_ms, "30000", 10, 86400000, "ms",
         "A segment that was not used for this long is synced and closed, and its "
         "reserved disk space is released. A file of the journal is replaced at this age."),

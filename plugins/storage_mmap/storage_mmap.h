@@ -86,7 +86,7 @@ struct seglog_conf {
     int64_t tail_cache_bytes;
     int64_t scrub_bytes_per_s, scrub_delay_ms, scrub_interval_ms;
     int64_t flush_group_bytes_max;
-    int64_t journal_bytes_max, journal_interval_ms;
+    int64_t journal_bytes_max, journal_interval_ms, journal_burst_syncs;
 };
 
 struct seglog_metrics {

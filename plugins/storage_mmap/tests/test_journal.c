@@ -410,6 +410,28 @@ static void test_acknowledgements_wait_for_the_interval(void **state)
     assert_int_equal(segment_syncs(), 0);
 }
 
+static void test_saved_syncs_need_no_wait_until_they_are_used(void **state)
+{
+    (void)state;
+    enum { INTERVAL_MS = 10000, BURST = 5 };
+    const struct sti_host *host = test_host_for(fx.th, sti_plugin.name);
+
+    fixture_option(&fx, "journal_interval_ms", INTERVAL_MS);
+    fixture_option(&fx, "journal_burst_syncs", BURST);
+    fixture_start(&fx);
+    assert_int_equal(open_part(0, STI_STORAGE_CREATE), STI_OK);
+    struct seglog_journal *shared = parts[0]->store->journal;
+
+    uint64_t begin_us = sti_now_us(host);
+    commit(0, BURST + 1, 0);
+    assert_true(sti_now_us(host) - begin_us < INTERVAL_MS * 1000);
+
+    pthread_mutex_lock(&shared->mu);
+    uint64_t next_us = shared->next_us;
+    pthread_mutex_unlock(&shared->mu);
+    assert_true(next_us >= begin_us + INTERVAL_MS * 1000);
+}
+
 static void test_an_evicted_segment_keeps_its_write_errors(void **state)
 {
     (void)state;
@@ -860,6 +882,7 @@ int main(void)
         CASE(test_a_kill_may_undo_a_truncation_but_leaves_no_gap, NULL),
         CASE(test_the_replay_creates_missing_segments, NULL),
         CASE(test_acknowledgements_wait_for_the_interval, NULL),
+        CASE(test_saved_syncs_need_no_wait_until_they_are_used, NULL),
         CASE(test_an_evicted_segment_keeps_its_write_errors, NULL),
         CASE(test_a_partition_without_a_token_syncs_itself_and_gets_one_later, NULL),
         CASE(test_the_copy_of_a_truncation_ignores_a_stale_errno, NULL),
