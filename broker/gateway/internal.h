@@ -253,6 +253,7 @@ int gateway_authorize(struct sti_gateway_client *client, int operation, const ch
 
 /* These implement the slots of sti_gateway. */
 bool gateway_has_topic(void *self, const char *topic);
+bool gateway_is_mirrored(void *self, const char *topic);
 int gateway_find_topic(void *self, const char *topic, struct sti_gateway_topic_info *out);
 uint64_t gateway_list_topics(void *self, uint64_t known_index,
                              void (*visit)(void *arg, const struct sti_gateway_topic_info *topic),
@@ -321,6 +322,8 @@ void gateway_commit(struct sti_gateway_partition *partition, int64_t offset, int
 void gateway_rewind(struct sti_gateway_partition *partition);
 void gateway_resume_partition(struct sti_gateway_partition *partition);
 int64_t gateway_lag(const struct sti_gateway_partition *partition);
+void gateway_describe_partition(const struct sti_gateway_partition *partition,
+                                struct sti_gateway_assignment *out);
 /* Let the member of a subscription join, poll, commit or leave. Call it in each poll, also after the
  * subscription was removed. With `checks`, look for deleted records. */
 void gateway_group_poll(struct sti_gateway_client *client,

@@ -1,4 +1,5 @@
 /* topics.c -- tells a plugin which topics this node knows. */
+#include "broker/topics/topics.h"
 #include "broker/gateway/internal.h"
 
 /* A node without users lets everybody read these topics. `_schemas` is the state of a schema
@@ -44,6 +45,20 @@ bool gateway_has_topic(void *self, const char *topic)
 {
     struct sti_gateway_topic_info info = {.struct_size = sizeof info};
     return gateway_find_topic(self, topic, &info) != STI_E_UNKNOWN_TOPIC;
+}
+
+bool gateway_is_mirrored(void *self, const char *topic)
+{
+    struct broker *broker = self;
+    if (broker_node_check_serving(broker, NULL) != STI_OK) {
+        return false;
+    }
+
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const char *mode = catalog_setting(catalog_find(image, topic), TOPIC_CONFIG_APPEND_MODE, NULL);
+    bool is_mirrored = mode != NULL && strcmp(mode, "mirror") == 0;
+    catalog_unref(image);
+    return is_mirrored;
 }
 
 uint64_t gateway_list_topics(void *self, uint64_t known_index,

@@ -413,7 +413,13 @@ static void pace(struct seglog_journal *journal, const struct seglog_frame *fram
     /* The last writes of a shutdown must not time out. */
     const struct sti_host *host = journal->store->host;
     bool waits = interval_us > 0 && host->node_state(host->ctx) != STI_NODE_DRAINING;
-    journal->next_us = waits ? begin_us + interval_us : 0;
+
+    /* Each frame uses one interval of the time that has passed, of which the last few are saved. */
+    int64_t interval = (int64_t)interval_us, begin = (int64_t)begin_us;
+    int64_t earliest = begin - journal->store->conf->journal_burst_syncs * interval;
+    int64_t used = journal->used_us != 0 ? MAX(journal->used_us, earliest) : earliest;
+    journal->used_us = MIN(used, begin) + interval;
+    journal->next_us = waits && journal->used_us > begin ? (uint64_t)journal->used_us : 0;
 
     /* Writers that wait for this frame come back soon. Without a pause they would just miss the
      * next one, and wait for two syncs. */

@@ -126,8 +126,9 @@ struct seglog_journal {
     enum seglog_journal_state state;
     struct seglog_frame frames[2]; /* frames[serial % 2] is open; the task has the other one */
     uint64_t serial;
-    bool in_flight;         /* the slots of the other frame can still be cancelled */
-    uint64_t next_us;       /* the earliest time for the next frame */
+    bool in_flight;   /* the slots of the other frame can still be cancelled */
+    uint64_t next_us; /* the earliest time for the next frame */
+    int64_t used_us;  /* earlier frames have used the intervals up to this time; 0: none has */
     uint64_t synced_number; /* of the last synced frame */
     struct list unreplayed;
     bool busy;    /* the task is posted, armed or running */

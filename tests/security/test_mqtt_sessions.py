@@ -6,6 +6,7 @@ import shutil
 import time
 
 import harness
+import record_batch
 import kafka_transactions
 import kafka_wire
 from mqtt_case import instances
@@ -501,7 +502,22 @@ class Restarts(OneNode):
         self.assertEqual(self.stored(form="%v"), ["first", "second"])
 
     def test_a_position_goes_back_where_the_log_has_diverged(self):
-        """The partition comes back from an older copy, and gets other records at the offsets that the device has."""
+        """The log loses its end, and gets other records at the offsets that the device has."""
+        self.cli(self.broker, "topic", "alter", "t", "--config", "flush.policy=onroll")
+        device = self.device("a", "t/a")
+        for value in "kept", "lost", "lost":
+            self.send("t/a", value)
+            self.gets(device, value)
+        device.leave()
+        self.resumed("a").leave()  # its CONNACK follows the write of the position
+        self.broker.kill()
+        record_batch.cut_segment(self.broker.segments("t", 0)[-1], 1)
+
+        self.broker.start()
+        self.send("t/a", *range(5))
+        self.gets(self.resumed("a"), *range(5))
+
+    def test_a_position_goes_back_to_the_end_of_an_older_copy(self):
         device, folder = self.device("a", "t/a"), self.broker.partition_dir("t", 0)
         self.send("t/a", "kept")
         self.gets(device, "kept")
@@ -519,8 +535,8 @@ class Restarts(OneNode):
         shutil.copytree(self.path("older"), folder)
 
         self.broker.start()
-        self.send("t/a", *range(5))
-        self.gets_after_repeats(self.resumed("a"), ["kept"], *range(5))
+        self.send("t/a", "new")
+        self.gets_after_repeats(self.resumed("a"), ["kept"], "new")
 
 
 class Backlogs(OneNode):

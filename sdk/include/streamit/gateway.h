@@ -209,8 +209,8 @@ struct sti_gateway_topic_info {
     int32_t partitions;
     const char *name; /* borrowed */
     uint8_t id[16];   /* a topic that is created again has another one */
-    uint64_t
-        created_index; /* the index of the cluster state that has it first; see `list_topics` */
+    /* The index of the cluster state that has it first; see `list_topics`. */
+    uint64_t created_index;
 };
 
 /* Since 1.2. Where `follow` begins. It copies everything. */
@@ -219,10 +219,17 @@ struct sti_gateway_start {
     int32_t partition;
     const char *topic;
     uint8_t topic_id[16];
-    int64_t offset; /* or STI_FROM_* */
-    int32_t
-        leader_epoch;  /* as `followed` or `advanced` has given it for this offset; -1: unknown */
-    uint32_t reserved; /* 0 */
+    int64_t offset;       /* or STI_FROM_* */
+    int32_t leader_epoch; /* that `followed` or `advanced` has given for it, or -1 */
+    uint32_t reserved;    /* 0 */
+};
+
+/* Since 1.2. What `describe_partition` returns. The caller sets `struct_size`. */
+struct sti_gateway_assignment {
+    uint32_t struct_size;
+    uint32_t reserved;
+    int64_t committed;    /* the offset after the last commit, or where the group begins */
+    uint8_t topic_id[16]; /* a topic that is created again has another one */
 };
 
 /* What happens to a client. `user` is the argument of `open`, and a `tag` is that of `publish` or
@@ -490,6 +497,12 @@ struct sti_gateway {
      * of these as its memory allows. @return as `subscribe` */
     int (*follow)(struct sti_gateway_client *client, const struct sti_gateway_start *start,
                   uint64_t tag, struct sti_err *err);
+
+    /* Describe a partition that a group has assigned. It may be called from `assigned` on. */
+    void (*describe_partition)(const struct sti_gateway_partition *partition,
+                               struct sti_gateway_assignment *out);
+    /* True if this node knows the topic, and it has append.mode=mirror. Otherwise as `has_topic`. */
+    bool (*is_mirrored)(void *self, const char *topic);
 };
 
 /* The vtable of a binding of this interface. */
