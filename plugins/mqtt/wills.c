@@ -4,8 +4,8 @@
  * topic. It is only in memory, like the will of a connection. Any newer connection of the client
  * cancels it: on this node directly, and on another one through the ledger.
  *
- * A node may have missed that a device has returned elsewhere. So in a cluster, each will of a stored
- * session comes here, also without a delay, and waits until the node has read the ledger to its end.
+ * A node may have missed that a device has returned elsewhere. So in a cluster, each will of a
+ * stored session comes here, also without a delay, and waits until the node has read the ledger.
  */
 #include <sys/param.h>
 

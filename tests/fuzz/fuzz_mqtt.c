@@ -2,9 +2,9 @@
  * its stored sessions.
  *
  * An input has one byte each for the failures of the node, and for the step at which the connection
- * ends. Then come two parts after a byte with their length, and the client's bytes. The first part is
- * the key that delivered records get, and also their headers. The second is the value of the stored
- * session of the client "a", or nothing.
+ * ends. Then come two parts, each after a byte with its length, and the client's bytes. The first
+ * part is the key that delivered records get, and also their headers. The second is the value of
+ * the stored session of the client "a", or nothing.
  */
 #include <sys/param.h>
 

@@ -1,5 +1,5 @@
-/* mqtt_node.h -- a node for the plugin mqtt, without threads or chance: a host with a queue of tasks
- * and a clock that only `mqtt_node_run` moves, and a gateway whose topics are arrays.
+/* mqtt_node.h -- a node for the plugin mqtt, without threads or chance: a host with a queue of
+ * tasks and a clock that only `mqtt_node_run` moves, and a gateway whose topics are arrays.
  *
  * The topics t, r and f have two partitions with the same records, of which retention has deleted
  * the first. All bytes of the ID of t are 1, of r 2, and of f 3. The plugin's own topics exist too.
@@ -23,7 +23,7 @@ void mqtt_node_run(void);
 /* Whether a task runs as soon as it is posted, for calls of the plugin that wait for one. */
 void mqtt_node_run_at_once(bool at_once);
 
-/* Add a copy of a record. Each part gets its own allocation, so that a sanitizer finds an overrun. */
+/* Add a copy of a record. Each part has its own allocation, so a sanitizer finds an overrun. */
 void mqtt_node_append(enum mqtt_node_topic topic, const struct sti_record *record);
 int64_t mqtt_node_end(enum mqtt_node_topic topic);
 
