@@ -59,7 +59,7 @@ class Server:
     def cpu_s(self, work: Callable[[], object]) -> float:
         before = measure.cpu_s(self.pid)
         work()
-        return measure.cpu_s(self.pid) - before
+        return float(measure.cpu_s(self.pid) - before)
 
 
 @contextlib.contextmanager
@@ -119,17 +119,18 @@ def take_backlog(server: Server, client_ids: list[str], count: int) -> None:
     with selectors.DefaultSelector() as selector:
         connections = [server.open(mqtt_wire.connect(flags=0, client_id=each)) for each in client_ids]
         for connection in connections:
-            selector.register(connection.socket, selectors.EVENT_READ, bytearray())
+            selector.register(connection.socket, selectors.EVENT_READ, (connection.socket, bytearray()))
 
         while count > 0:
             if not (ready := selector.select(measure.RUN_S)):
                 raise measure.Failure(f"{count:,} messages of the backlog do not arrive")
             for key, _ in ready:
-                if not (data := key.fileobj.recv(1 << 20)):
+                sock, unread = key.data
+                if not (data := sock.recv(1 << 20)):
                     raise measure.Failure("a connection was closed")
-                key.data.extend(data)
-                ids = take_packets(key.data)
-                key.fileobj.sendall(b"".join(b"\x40\2" + each for each in ids))
+                unread.extend(data)
+                ids = take_packets(unread)
+                sock.sendall(b"".join(b"\x40\2" + each for each in ids))
                 count -= len(ids)
 
     for connection in connections:
@@ -170,7 +171,8 @@ def backlog_s(folder: str) -> tuple[float, float, float]:
 
 
 def backlog(figures: report.Report, folder: str) -> None:
-    fleet_s, all_s, last_s = map(statistics.median, zip(*(backlog_s(folder) for _ in range(ROUNDS))))
+    rounds = [backlog_s(folder) for _ in range(ROUNDS)]
+    fleet_s, all_s, last_s = (statistics.median(each[i] for each in rounds) for i in range(3))
     with figures.part("backlog", f"{RETURNING:,} sessions return to {BACKLOG:,} records"):
         figures.add("CPU", fleet_s * 1000, "ms")
         figures.add("the same / one session that gets all", fleet_s / all_s)
