@@ -527,16 +527,24 @@ class Restarts(OneNode):
 
         self.broker.start()
         device = self.resumed("a")
-        self.send("t/a", *["lost"] * 3)
-        self.gets(device, *["lost"] * 3)
+        self.send("t/a", *["lost"] * 1000)
+        self.gets(device, *["lost"] * 1000)
         device.leave()
         self.broker.stop()
         shutil.rmtree(folder)
         shutil.copytree(self.path("older"), folder)
 
         self.broker.start()
-        self.send("t/a", "new")
-        self.gets_after_repeats(self.resumed("a"), ["kept"], "new")
+        device = self.resumed("a")
+
+        def arrives():
+            """The epoch is the same, so only the shorter log shows the loss, and the node must first read there."""
+            self.send("t/a", "new")
+            device.ping()
+            return device.inbox
+
+        harness.until("a message arrives before the log has its old length", arrives)
+        self.gets(device, "new")
 
 
 class Backlogs(OneNode):
