@@ -824,6 +824,7 @@ void storage_case_power_loss(struct conform *conform)
         conform_step("life %u", life);
         lose_power(&s, live, conform_one_in(conform, 4) ? 60 : CALLS_MAX);
         while (conform_one_in(conform, 3)) {
+            conform_step("recovering after a loss of power in life %u", life);
             lose_power(&s, live_recovery, 60);
         }
         check_life(&s);
