@@ -80,6 +80,10 @@ class Bridge(MqttCase):
         self.assertEqual(self.received_before("automatic"), readings)
         self.assertEqual(self.local("sub", "-t", "t/mode", "-C", 1, "--retained-only").stdout, "automatic\n")
 
+        # With MQTT 5, Mosquitto 2.0 asks for a session that ends with its connection.
+        if version == "mqttv50":
+            return
+
         # Commands wait for a bridge that is away. It gets the retained message again.
         mosquitto.terminate()
         mosquitto.wait()

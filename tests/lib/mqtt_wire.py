@@ -60,7 +60,7 @@ def puback(packet_id, kind=PUBACK):
     return packet(kind, number(packet_id))
 
 
-def subscribe(*filters, options=1, properties=None):
+def subscribe(*filters, options=0, properties=None):
     return packet(0x82, number(1), listed(properties), *(text(each) + bytes([options]) for each in filters))
 
 
