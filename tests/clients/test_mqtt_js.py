@@ -24,10 +24,10 @@ function connect(options) {
 }
 """
 
-# MQTT.js has no limit on the messages in flight, and ignores the Receive Maximum.
+# Once it is connected, MQTT.js has no limit on the messages in flight. Earlier ones are sent one at a time.
 BURST = """
 const reader = connect(), writer = connect({ will: { topic: "t/will", payload: "offline" } });
-await reader.subscribeAsync("t/#");
+await Promise.all([reader.subscribeAsync("t/#"), new Promise((resolve) => writer.once("connect", resolve))]);
 const numbers = [...Array(3000).keys()];
 await Promise.all(numbers.map((i) => writer.publishAsync("t/a", `${i}`, { qos: 1, retain: i % 10 === 0 })));
 await writer.publishAsync("t/a", "once", { qos: 2 });
