@@ -29,7 +29,7 @@ import report
 import sites
 from mqtt_device import Device
 
-ROUNDS, COMMANDS, VALUE = 3, 2000, b"x" * 100
+ROUNDS, COMMANDS, VALUE = 3, 1000, b"x" * 100
 RETURNING, BACKLOG = 1000, 100000
 SITE_DEVICES = 2000
 SETTINGS = f"QoS 1, 100 B, stored sessions. StreamIt syncs; Mosquitto stores nothing. Medians of {ROUNDS} rounds."
@@ -50,7 +50,7 @@ class Server:
         """A device for each list of filters. All subscribe at once, so that their sessions share the syncs."""
         devices = [Device(self.open(), f"{prefix}{i}") for i in range(len(filters))]
         for device, own in zip(devices, filters):
-            device.connection.socket.sendall(mqtt_wire.subscribe(*own))
+            device.connection.socket.sendall(mqtt_wire.subscribe(*own, options=1))
         for device in devices:
             if max(device.ask(b"", mqtt_wire.SUBACK).rest[2:]) > 1:
                 raise measure.Failure(f"a subscription of one of {len(devices):,} devices was refused")

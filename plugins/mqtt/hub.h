@@ -58,6 +58,7 @@ struct log_reader {
 
 struct lane {
     struct topic *topic; /* NULL: the lane is closed, and the strand frees it */
+    uint64_t number;     /* from hub.clock; unlike an address, it sorts the same way in each run */
     int32_t partition;
     struct log_reader live;
     int64_t first_offset; /* of the live reader */
@@ -83,7 +84,7 @@ struct start {
 };
 
 struct cursor {
-    struct bytes key; /* the bytes of `lane` */
+    struct bytes key; /* the bytes of lane->number */
     struct lane *lane;
     struct subscriber *subscriber;
     struct place from; /* earlier records were given to the outbox, or were not wanted */
@@ -215,6 +216,11 @@ static inline struct hub *mqtt_link_lock(void *user)
 
     pthread_mutex_lock(&hub->mu);
     return hub;
+}
+
+static inline bool mqtt_hub_has_peers(const struct hub *hub)
+{
+    return hub->host->node != NULL && hub->host->node->cluster_count > 0;
 }
 
 static inline const char *subscriber_user(const struct subscriber *subscriber)
