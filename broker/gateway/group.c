@@ -277,7 +277,6 @@ void gateway_describe_partition(const struct sti_gateway_partition *partition,
                                 struct sti_gateway_assignment *out)
 {
     out->committed = partition->in_group.confirmed.offset;
-    out->committed_epoch = partition->in_group.confirmed.epoch;
     memcpy(out->topic_id, partition->in_group.topic_id, sizeof out->topic_id);
 }
 

@@ -205,9 +205,9 @@ struct sti_gateway_subscription {
 /* Since 1.2. What `describe_partition` returns. The caller sets `struct_size`. */
 struct sti_gateway_assignment {
     uint32_t struct_size;
-    int32_t committed_epoch; /* of the record before `committed`; -1 after a reset of the group */
-    int64_t committed;       /* the offset after the last commit; -1: there is none */
-    uint8_t topic_id[16];    /* a topic that is created again has another one */
+    uint32_t reserved;
+    int64_t committed;    /* the offset after the last commit, or where the group begins */
+    uint8_t topic_id[16]; /* a topic that is created again has another one */
 };
 
 /* What happens to a client. `user` is the argument of `open`, and a `tag` is that of `publish` or
