@@ -179,27 +179,61 @@ __attribute__((noinline)) static int64_t oldest_timestamp(struct sti_batch_iter 
     return oldest;
 }
 
+static bool has_invalid_timestamp(const struct broker_live_config *config,
+                                  const struct sti_record *record, int64_t now)
+{
+    uint64_t before_max = (uint64_t)atomic_load(&config->timestamp_before);
+    uint64_t after_max = (uint64_t)atomic_load(&config->timestamp_after);
+    int64_t at = record->timestamp;
+
+    /* The differences are unsigned, because a client's timestamp could overflow them. */
+    bool late = at > now && (uint64_t)at - (uint64_t)now > after_max;
+    bool early = at != NO_TIMESTAMP && at < now && (uint64_t)now - (uint64_t)at > before_max;
+    return (late || early) && atomic_load(&config->timestamp_type) == TOPIC_CREATE_TIME;
+}
+
 /* Return the index of the first record whose timestamp the topic does not accept, or -1. */
 __attribute__((noinline)) static int32_t first_invalid_timestamp(struct broker_partition *part,
                                                                  struct sti_batch_iter records)
 {
-    const struct broker_live_config *config = broker_live_config(part);
-    uint64_t before_max = (uint64_t)atomic_load(&config->timestamp_before);
-    uint64_t after_max = (uint64_t)atomic_load(&config->timestamp_after);
     int64_t now = sti_now_ms(part->broker->host);
-
     struct sti_record record;
-    for (int32_t i = 0; sti_batch_iter_next(&records, &record, NULL) == STI_OK; i++) {
-        int64_t at = record.timestamp;
 
-        /* The differences are unsigned, because a client's timestamp could overflow them. */
-        bool late = at > now && (uint64_t)at - (uint64_t)now > after_max;
-        bool early = at != NO_TIMESTAMP && at < now && (uint64_t)now - (uint64_t)at > before_max;
-        if (late || early) {
+    for (int32_t i = 0; sti_batch_iter_next(&records, &record, NULL) == STI_OK; i++) {
+        if (has_invalid_timestamp(broker_live_config(part), &record, now)) {
             return i;
         }
     }
     return -1;
+}
+
+static uint64_t record_size(const struct sti_record *record)
+{
+    return (uint64_t)record->key_len + record->value_len + record->headers_len;
+}
+
+/* Name all records of a refused batch that break a rule. A Kafka client takes the others for good. */
+__attribute__((noinline, cold)) static void refused_records_name(struct broker_batch *batch,
+                                                                 struct sti_batch_iter records)
+{
+    const struct broker_live_config *config = broker_live_config(batch->part);
+    bool is_compressed = (batch->header.attributes & STI_BATCH_CODEC_MASK) != 0;
+    bool needs_offset = atomic_load(&config->append_mode) != TOPIC_APPEND_ANY &&
+                        (batch->data->flags & STI_PRODUCE_CONDITIONAL) == 0;
+    int64_t now = sti_now_ms(batch->part->broker->host);
+    struct sti_record record;
+    uint32_t count = 0;
+
+    for (int32_t i = 0; sti_batch_iter_next(&records, &record, NULL) == STI_OK; i++) {
+        if ((batch->refused && i == batch->refused_record) ||
+            (record.key == NULL && atomic_load(&config->compacts)) ||
+            (is_compressed &&
+             record_size(&record) > atomic_load(&config->max_decompressed_bytes)) ||
+            (needs_offset && broker_offset_header_parse(&record) < 0) ||
+            has_invalid_timestamp(config, &record, now)) {
+            batch->data->name_refused(batch->data, count++, i);
+        }
+    }
 }
 
 __attribute__((noinline)) static void keys_check(struct broker_batch *batch,
@@ -221,7 +255,7 @@ record_sizes_check(struct broker_batch *batch, struct sti_batch_iter records, ui
     struct sti_record record;
 
     for (int32_t i = 0; sti_batch_iter_next(&records, &record, NULL) == STI_OK; i++) {
-        uint64_t len = (uint64_t)record.key_len + record.value_len + record.headers_len;
+        uint64_t len = record_size(&record);
         if (len > max) {
             broker_batch_refuse(batch, i,
                                 "its %llu bytes exceed max.decompressed.message.bytes = %u",
@@ -364,6 +398,9 @@ int broker_produce_check_batch(struct broker_produce *p, struct broker_batch *ba
     }
 
     rc = rules_check(batch, &records, err);
+    if ((rc != STI_OK || batch->refused) && (data->flags & STI_PRODUCE_NAME_REFUSED) != 0) {
+        refused_records_name(batch, records);
+    }
     if (rc != STI_OK) {
         goto out;
     }

@@ -101,6 +101,21 @@ static int call_run(const struct broker *broker, struct call *call)
 
 /* ---- batches -------------------------------------------------------------------------------- */
 
+/* Name the record that a validator has refused, and let it go on with the records after that one. */
+static void refused_records_name(struct broker_batch *batch, struct call *call)
+{
+    uint32_t count = 0;
+    int32_t record;
+
+    do {
+        record = call->batch->record;
+        batch->data->name_refused(batch->data, count++, record);
+        call->found = false;
+    } while (record + 1 < batch->header.record_count &&
+             call_run(batch->part->broker, call) == STI_E_INVALID_ARGUMENT &&
+             call->batch->record > record && call->batch->record < batch->header.record_count);
+}
+
 static int batch_check(struct broker_batch *batch, const struct catalog_topic *topic,
                        struct sti_batch_iter records, struct plugin_slot *slot, uint32_t *wait_ms,
                        struct sti_err *err)
@@ -138,6 +153,9 @@ static int batch_check(struct broker_batch *batch, const struct catalog_topic *t
     if (rc == STI_E_INVALID_ARGUMENT) {
         bool exists = validation.record >= 0 && validation.record < batch->header.record_count;
         broker_batch_refuse(batch, exists ? validation.record : -1, "%s", call.reason);
+        if (exists && (batch->data->flags & STI_PRODUCE_NAME_REFUSED) != 0) {
+            refused_records_name(batch, &call);
+        }
     } else if (rc != STI_OK) {
         *wait_ms = validation.retry_after_ms;
         return sti_err_set(err, STI_E_UNAVAILABLE, "%.50s-%d: validator %.32s: %s", part->topic,

@@ -101,6 +101,9 @@ class Broker(ValidatorCase):
         )
         self.assertNotIn("s3cr3t", self.host.log_text())
 
+        row = self.produce(b"1", b"no", b"2", b"no", b"no")
+        self.assertEqual([error["batch_index"] for error in row["record_errors"]], [1, 3, 4])
+
     def test_settings(self):
         self.begin(JSON, "fields=id")
         self.assertIn("has no such instance", self.error(self.alter("validator=storage_mmap", status=1), "NOT_FOUND"))

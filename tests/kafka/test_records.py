@@ -434,7 +434,7 @@ class Fetch(KafkaRecordCase):
         self.wire.close()
         self.server.wait_metric(used, 0)
 
-    def test_a_refusal_names_the_first_record_at_fault(self):
+    def test_a_refusal_names_every_record_at_fault(self):
         year_ms, now = 365 * 24 * HOUR_MS, time_ns() // 1000000
         self.begin(
             settings={**COMPACT, **{f"message.timestamp.{side}.max.ms": str(year_ms) for side in ("before", "after")}}
@@ -451,8 +451,11 @@ class Fetch(KafkaRecordCase):
                     result = self.produce(batch([good] * index + [bad, good, bad], codec=codec))
                     self.assertEqual(
                         (result["error_code"], [error["batch_index"] for error in result["record_errors"]]),
-                        (code, [index]),
+                        (code, [index, index + 2]),
                     )
+
+        mixed = [Record(b"v", b"k", timestamp=now + 2 * year_ms), good, Record(b"v", None, timestamp=now)]
+        self.assertEqual([error["batch_index"] for error in self.produce(batch(mixed))["record_errors"]], [0, 2])
         self.assertEqual(pick(self.produce(batch([good])), "error_code", "base_offset"), (Error.NONE, 0))
 
     def test_batches_without_records_are_left_out(self):

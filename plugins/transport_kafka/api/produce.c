@@ -8,9 +8,11 @@
  * The broker keeps the order of a connection's calls, also while it waits for a throttled entry
  * (STI_REQUEST_DELAY). If it refuses the whole call, no later request is read until it accepts.
  */
+#include <stdlib.h>
 #include <string.h>
 
 #include "../connection.h"
+#include "lib/base/buffer.h"
 #include "lib/base/encoding.h"
 #include "lib/net/buffer_pool.h"
 #include "partitions.h"
@@ -25,6 +27,8 @@ enum {
     JOIN_VERSION = 12, /* the first batch adds its partition to the transaction */
     ID_VERSION = 13,
     INLINE_BYTES_MAX = 64 << 10, /* of names and partitions; more is encoded on the loop */
+    NAMED_MAX = 100000,          /* refused records in one response */
+    MESSAGES_MAX = 100,          /* for those of one batch */
     /* positions in a batch header */
     LENGTH_POS = 8,
     LENGTH_END = 12,
@@ -35,14 +39,17 @@ enum {
 
 struct produce_partition {
     struct sti_produce_row base; /* first */
+    struct produce *produce;
     struct kafka_produce_response_partition_responses *out;
     struct kafka_produce_response_record_errors record_error;
+    struct buffer named; /* the int32_t indexes of all records at fault; freed in produce_done */
 };
 
 struct produce {
     struct sti_produce call;
     struct sti_transaction transaction;
     uint32_t pause_ms;
+    _Atomic uint32_t named_count;
     bool failed;  /* a partition has an error */
     bool refused; /* the broker has refused the whole call */
     struct produce_partition partitions[];
@@ -78,6 +85,46 @@ static void add_endpoints(struct kafka_request *request, const struct kafka_lead
     }
 }
 
+/* Implements sti_produce_row.name_refused. */
+static void refused_note(struct sti_produce_row *row, uint32_t nth, int32_t record)
+{
+    struct produce_partition *partition = (struct produce_partition *)row;
+
+    if (nth == 0) {
+        partition->named.len = 0;
+    }
+    if (atomic_fetch_add(&partition->produce->named_count, 1) < NAMED_MAX) {
+        buffer_put(&partition->named, &record, sizeof record);
+    }
+}
+
+/* List the records at fault. One has the reason. A long list has few messages, to stay small. */
+static void record_errors_fill(struct kafka_request *request, struct produce_partition *partition)
+{
+    const struct sti_produce_row *in = &partition->base;
+    uint32_t count = (uint32_t)(partition->named.len / sizeof(int32_t));
+    struct kafka_produce_response_record_errors *rows =
+        count > 1 ? KAFKA_NEW(request, kafka_produce_response_record_errors, count) : NULL;
+
+    if (rows == NULL) {
+        rows = &partition->record_error;
+        rows->batch_index = in->refused_record;
+        count = 1;
+    }
+    for (uint32_t i = 0; i < count; i++) {
+        if (count > 1) {
+            memcpy(&rows[i].batch_index, partition->named.data + i * sizeof(int32_t),
+                   sizeof(int32_t));
+        }
+        const char *other = i < MESSAGES_MAX ? "this record is refused too" : NULL;
+        rows[i].batch_index_error_message =
+            rows[i].batch_index == in->refused_record ? in->err.msg : other;
+    }
+
+    partition->out->record_errors = rows;
+    partition->out->record_errors_count = count;
+}
+
 static void partition_failed(struct kafka_request *request, struct produce_partition *partition,
                              struct kafka_leaders *leaders)
 {
@@ -98,10 +145,7 @@ static void partition_failed(struct kafka_request *request, struct produce_parti
 
     partition->out->error_message = in->err.msg;
     if (in->refused_record >= 0) {
-        partition->record_error.batch_index = in->refused_record;
-        partition->record_error.batch_index_error_message = in->err.msg;
-        partition->out->record_errors = &partition->record_error;
-        partition->out->record_errors_count = 1;
+        record_errors_fill(request, partition);
     }
 
     if (in->status == STI_E_INVALID_ARGUMENT && sti_topic_is_internal(in->topic)) {
@@ -134,6 +178,7 @@ static void produce_done(struct sti_produce *call)
             partition_failed(request, partition, &leaders);
             request->error_code = partition->out->error_code;
         }
+        free(partition->named.data);
     }
 
     if (leaders.count > 0) {
@@ -276,7 +321,10 @@ static bool add_topic(struct kafka_request *request,
         struct produce_partition *partition = &produce->partitions[produce->call.row_count++];
         partition->out = response;
         partition->base.struct_size = sizeof partition->base;
-        partition->base.flags = STI_PRODUCE_ANY_SEQUENCE | STI_PRODUCE_NO_CREATE;
+        partition->base.flags =
+            STI_PRODUCE_ANY_SEQUENCE | STI_PRODUCE_NO_CREATE | STI_PRODUCE_NAME_REFUSED;
+        partition->base.name_refused = refused_note;
+        partition->produce = produce;
         partition->base.partition = data->index;
         partition->base.refused_record = -1;
         partition->base.topic = name;

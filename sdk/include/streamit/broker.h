@@ -73,7 +73,7 @@ extern "C" {
 
 #define STI_BROKER_ID    "streamit.broker"
 #define STI_BROKER_MAJOR 0
-#define STI_BROKER_MINOR 26
+#define STI_BROKER_MINOR 27
 /* The oldest minor that is compatible with this header. Major 0 allows any change. */
 #define STI_BROKER_MINOR_MIN 23
 
@@ -134,6 +134,10 @@ struct sti_produce_row {
     int64_t expected_offset; /* with STI_PRODUCE_CONDITIONAL */
     int64_t log_end; /* after a conflict: the offset that the batch would have got; else -1 */
     int32_t refused_record; /* after a refusal: the index of the first record at fault, or -1 */
+    /* Since 0.27, with STI_PRODUCE_NAME_REFUSED. It gets the index of each record at fault, in
+     * ascending order, before `done` and on any thread. `nth` counts the calls from 0, and starts
+     * again if the batch is checked again. They count only if `refused_record` is set in the end. */
+    void (*name_refused)(struct sti_produce_row *row, uint32_t nth, int32_t record);
 };
 
 /* A producer that the partition does not remember may continue with any sequence, unless this
@@ -152,6 +156,7 @@ struct sti_produce_row {
  * (STI_CHECK_SPARSE). Its timestamps stay, and the topic's rules for sizes, keys and times do not
  * apply. The client needs ALTER of the cluster too. */
 #define STI_PRODUCE_KEEP_OFFSETS 0x10u
+#define STI_PRODUCE_NAME_REFUSED 0x20u /* since 0.27: the row has `name_refused` */
 /* With append.mode=conditional, each record of a row without STI_PRODUCE_CONDITIONAL needs this
  * header, with its offset in decimal. A conflict then has the status INVALID_ARGUMENT. */
 #define STI_EXPECTED_OFFSET_HEADER "streamit-expected-offset"
