@@ -269,6 +269,33 @@ static int conf_fill(const struct mirror *m, rd_kafka_conf_t *conf, struct sti_e
     return conf_set(conf, "bootstrap.servers", m->options.from, err);
 }
 
+/* The length of a header's name, which may contain zero bytes. librdkafka has no function for that,
+ * but its allocation has the length, a pointer, and then the name. */
+static size_t header_name_len(const char *name)
+{
+    size_t len;
+    memcpy(&len, name - sizeof(char *) - sizeof len, sizeof len);
+    return len;
+}
+
+/* A librdkafka with another layout must not corrupt the copy. */
+static int header_layout_check(struct sti_err *err)
+{
+    rd_kafka_headers_t *headers = rd_kafka_headers_new(1);
+    const char *name;
+    const void *value;
+    size_t len;
+
+    (void)rd_kafka_header_add(headers, "a\0b", 3, "value", -1);
+    bool fits =
+        rd_kafka_header_get_all(headers, 0, &name, &value, &len) == 0 && header_name_len(name) == 3;
+    rd_kafka_headers_destroy(headers);
+    return fits ? STI_OK
+                : sti_err_set(err, STI_E_UNSUPPORTED,
+                              "cannot read the headers of librdkafka %s. " NEWER_LIBRARY,
+                              rd_kafka_version_str());
+}
+
 int source_open(struct mirror *m, struct sti_err *err)
 {
     struct source *source = &m->source;
@@ -280,7 +307,10 @@ int source_open(struct mirror *m, struct sti_err *err)
     /* An old librdkafka lacks this property: see source_consumed. */
     source->needs_wake = conf_set(conf, "fetch.queue.backoff.ms", "5", NULL) != STI_OK;
 
-    int rc = conf_fill(m, conf, err);
+    int rc = header_layout_check(err);
+    if (rc == STI_OK) {
+        rc = conf_fill(m, conf, err);
+    }
     if (rc != STI_OK) {
         return rc;
     }
@@ -639,7 +669,7 @@ int source_record(struct mirror *m, const rd_kafka_message_t *message, struct st
     while (code == RD_KAFKA_RESP_ERR_NO_ERROR) {
         code = rd_kafka_header_get_all(headers, count, &name, &value, &len);
         if (code == RD_KAFKA_RESP_ERR_NO_ERROR) {
-            bytes_put(&m->headers, name, strlen(name));
+            bytes_put(&m->headers, name, header_name_len(name));
             bytes_put(&m->headers, value, len);
             count++;
         }

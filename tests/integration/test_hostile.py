@@ -43,7 +43,7 @@ class Hostile(harness.TestCase):
 
     def setUp(self):
         super().setUp()
-        self.host = self.node(sets=self.sets)
+        self.host = self.node(sets=["plugins.transport_grpc.max_message_bytes=16M", *self.sets])
         if self.files_max is not None:
             self.host.prefix = ["prlimit", f"--nofile={self.files_max}"]
         self.host.start()

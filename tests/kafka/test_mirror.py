@@ -447,6 +447,20 @@ class Unattended(MirrorCommandCase):
         self.assertEqual(self.settings("t")["max.message.bytes"], "50000000")
         self.assertIn("raise plugins.transport_grpc.max_message_bytes", self.error(result, "MESSAGE_TOO_LARGE"))
 
+    def test_whatever_the_topic_allows_is_copied_without_an_option(self):
+        self.source = self.one_node("source", "broker.max_message_bytes=50000000")
+        self.target = self.one_node("target", "node.memory_bytes_max=1G")
+        self.old, self.new = self.source.kafka, self.target.kafka
+        create(self.old, "t")
+        headers = [(b"a\0b", b"1"), (b"\0", None), (b"", b"")]
+        produce(self.old, "t", [Record(b"small", headers=headers, timestamp=1 << 40)])
+        produce(self.old, "t", [os.urandom(20_000_000)])
+        self.assertEqual(self.mirror("--until-end", "--compression", "none").end().json_lines[-1]["records"], 2)
+        self.mirror("--until-end").end()  # it compares the last record
+
+        with open(self.target.segments("t", 0)[0], "rb") as file:
+            self.assertEqual(record_batch.decode_one(file.read(1000), 0).records[0].headers, headers)
+
     def test_a_lost_partition_of_the_target_delays_no_other_record(self):
         target = self.cluster(["broker.offsets_partitions=1"])
         self.nodes = list(self.nodes)

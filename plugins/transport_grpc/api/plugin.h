@@ -30,10 +30,11 @@ extern const struct sti_requirement *const rpc_needs[];
                        "Port that clients are told to connect to. 0: the port of the listener."),  \
         STI_OPTION_INT(conf, "poller_threads", poller_threads, "0", 0, RPC_POLLERS_MAX, NULL,      \
                        CORES_POLLER_THREADS_HELP),                                                 \
-        STI_OPTION_INT(conf, "max_message_bytes", max_message_bytes, "16777216", 65536, 1 << 30,   \
-                       "bytes",                                                                    \
+        STI_OPTION_INT(conf, "max_message_bytes", max_message_bytes, "0", 0, 1 << 30, "bytes",     \
                        "Limit on the bytes of record batches in one request. Larger requests are " \
-                       "refused. A request can need four times its size in memory."),              \
+                       "refused. A request can need four times its size in memory. 0: a 32nd of "  \
+                       "node.memory_bytes_max, from 16 to 100 MiB; 16 MiB for records that the "   \
+                       "node encodes."),                                                           \
         STI_OPTION_INT(conf, "max_concurrent_streams", max_concurrent_streams, "1024", 1, 1 << 20, \
                        NULL, "Limit on the calls in flight on one connection."),                   \
         STI_OPTION_INT(conf, "calls_in_flight_max", calls_in_flight_max, "65536", 1, 1 << 24,      \

@@ -56,7 +56,8 @@ static grpc_server *server_new(const struct grpccore_transport *t)
     arg_add(&args, "grpc.so_reuseport", 0);
 
     arg_add(&args, GRPC_ARG_MAX_RECEIVE_MESSAGE_LENGTH,
-            conf->max_message_bytes + RPC_MESSAGE_SLACK_BYTES + REFUSED_BYTES);
+            (int64_t)rpc_message_bytes_max(t->host, conf) + RPC_MESSAGE_SLACK_BYTES +
+                REFUSED_BYTES);
     arg_add(&args, GRPC_ARG_HTTP2_MAX_FRAME_SIZE, FRAME_BYTES);
     arg_add(&args, GRPC_ARG_MAX_CONCURRENT_STREAMS, conf->max_concurrent_streams);
 

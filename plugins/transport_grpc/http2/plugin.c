@@ -281,7 +281,7 @@ static void conf_fill(struct h2_conf *out, const struct sti_host *host, const st
         .net.loops = cores_poller_threads(api->poller_threads),
         .net.connections_per_address_max = clamp_u32(api->connections_per_address_max),
         .calls_per_connection_max = clamp_u32(api->max_concurrent_streams),
-        .message_bytes_max = (uint64_t)api->max_message_bytes + RPC_MESSAGE_SLACK_BYTES,
+        .message_bytes_max = rpc_message_bytes_max(host, api) + RPC_MESSAGE_SLACK_BYTES,
         .message_option = "max_message_bytes of the gRPC listener",
         .message_slack_bytes = SLACK_BYTES,
         .backlog_bytes_max = total == 0 ? 0 : MAX(total / BACKLOG_PART, BACKLOG_BYTES_MIN),

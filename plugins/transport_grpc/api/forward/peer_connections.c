@@ -656,7 +656,7 @@ static void resource_pools_init(struct rpc_links *links)
     uint64_t bytes = pool_total(host, POOL_FORWARDED, conf->forwarded_bytes_max);
 
     /* Also a node with little memory must be able to forward the largest requests. */
-    bytes = MAX(bytes, 4 * (uint64_t)conf->max_message_bytes);
+    bytes = MAX(bytes, 4 * rpc_message_bytes_max(host, conf));
 
     pool_init_shared(&links->pools[CALLS], host,
                      &(struct pool_limits){.resource = "forwarded_calls",
@@ -670,7 +670,7 @@ static void resource_pools_init(struct rpc_links *links)
                               .total_option = "forwarded_bytes_max",
                               .total = bytes,
                               .per_client = MAX(pool_client_limit(host, bytes),
-                                                2 * (uint64_t)conf->max_message_bytes)});
+                                                2 * rpc_message_bytes_max(host, conf))});
 }
 
 static int links_open(struct rpc_links *links, struct sti_err *err)

@@ -358,7 +358,7 @@ static int admit_record(void *arg, uint64_t bytes, struct sti_err *err)
     const struct rpc_conf *conf = rpc->api->conf;
     int64_t total = (int64_t)rpc->api->memory.clients.limits.total;
 
-    int64_t max = MAX(total / 4, 2 * conf->max_message_bytes);
+    int64_t max = MAX(total / 4, 2 * (int64_t)rpc_message_bytes_max(rpc->api->host, conf));
     if (total > 0 && bytes > (uint64_t)max) {
         return sti_err_set(err, STI_E_MESSAGE_TOO_LARGE,
                            "a record decompresses to %llu bytes, the limit is %lld: fetch without "

@@ -35,7 +35,7 @@ int rpc_produce_read(struct rpc_call *rpc, struct net_arena *arena, enum rpc_pro
     }
 
     uint64_t len = sti_slices_len(spans, count);
-    uint64_t max = (uint64_t)api->conf->max_message_bytes + RPC_MESSAGE_SLACK_BYTES;
+    uint64_t max = rpc_message_bytes_max(api->host, api->conf) + RPC_MESSAGE_SLACK_BYTES;
     if (len > max) {
         return sti_err_set(
             err, STI_E_MESSAGE_TOO_LARGE,
@@ -118,8 +118,10 @@ int rpc_produce_encode(struct rpc_call *rpc, struct net_arena *arena, struct rpc
         return STI_OK;
     }
 
-    int rc = rpc_records_encode(arena, produce, (uint64_t)api->conf->max_message_bytes,
-                                sti_now_ms(api->host), batches, &copied, err);
+    /* Encoding costs far more than passing a batch on, so its default does not grow with memory. */
+    int64_t max = api->conf->max_message_bytes > 0 ? api->conf->max_message_bytes : 16 << 20;
+    int rc = rpc_records_encode(arena, produce, (uint64_t)max, sti_now_ms(api->host), batches,
+                                &copied, err);
     sti_metric_add(api->copied_bytes, copied);
     return rc;
 }
