@@ -119,6 +119,7 @@ streamit_find(MICROHTTPD libmicrohttpd>=0.9.75)
 streamit_find(RDKAFKA rdkafka>=2.0.2)
 streamit_optional(streamit-mirror "Topics cannot be copied from another cluster with their offsets.")
 
+streamit_find(CURL libcurl>=7.88)
 streamit_find(RDKAFKA rdkafka>=2.0.2)
 streamit_optional(forwarder_kafka "A site cannot forward its topics to a central cluster.")
 

@@ -126,6 +126,7 @@ EXCEPTIONS = {
     "bench/planner.c": {"broker"},  # it measures the planner alone
     "bench/storage.c": {"tests"},  # it measures an engine alone, on the host of the tests
     "programs/mirror/source.c": {"plugins/*"},  # it reads librdkafka's properties as the forwarder does
+    "tests/fuzz/fuzz_forwarder.c": {"plugins/*"},  # it calls the parsers directly
     "tests/fuzz/fuzz_properties.c": {"plugins/*"},  # it calls the parser of a line directly
     "tests/fuzz/fuzz_http_listener.c": {"plugins/*"},  # it calls the checks of origin and host directly
     "tests/fuzz/fuzz_http_records.c": {"plugins/*"},  # it also calls the JSON scanner directly

@@ -215,11 +215,11 @@ groups:
           runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamitcentreaway"
 
       - alert: StreamItForwarderStopped
-        expr: streamit_forwarder_stopped_partitions > 0
+        expr: streamit_forwarder_stopped_partitions > 0 or streamit_forwarder_missing_topics > 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "The centre of {{ $labels.instance }} refuses a record or the topic of {{ $value }} partitions"
+          summary: "{{ $labels.instance }} does not forward {{ $value }} partitions or topics"
           runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamitforwarderstopped"
 
       - alert: StreamItForwarderLostRecords

@@ -63,6 +63,13 @@ static void link_close(struct forwarder *fwd, struct fwd_link *link)
     }
 }
 
+static void links_close(struct forwarder *fwd)
+{
+    for (size_t i = 0; i < FWD_LINKS; i++) {
+        link_close(fwd, &fwd->links[i]);
+    }
+}
+
 /* Delay the next producer, twice as long as the last time if the centre has not responded since. */
 static void link_back_off(struct forwarder *fwd, struct fwd_link *link)
 {
@@ -75,8 +82,16 @@ static void link_stall(struct forwarder *fwd, struct fwd_link *link)
 {
     const struct fwd_producer *producer = link->producer;
 
+    /* If the centre was there, only some partitions may be stuck. The next producers show which. */
+    bool had_contact = fwd_producer_had_contact(link->producer);
+    if (link->is_single && !had_contact && fwd->away_us == 0) {
+        fwd->away_us = fwd->now_us;
+    }
+    if (had_contact || link->is_single) {
+        fwd_sources_stalled(fwd, link, fwd->now_us);
+    }
     if (link == &fwd->main && fwd->away_us == 0) {
-        fwd->away_us = producer->progress_us;
+        fwd->away_us = had_contact ? fwd->now_us : producer->progress_us;
     }
     window_stall(&link->window, producer->flight_bytes > producer->probe_bytes);
     link_close(fwd, link);
@@ -103,7 +118,12 @@ static void link_check(struct forwarder *fwd, struct fwd_link *link)
 
     if (producer->flight_count > 0) {
         uint64_t patience_us = window_patience_us(&link->window, producer->flight_bytes);
-        if (fwd_is_due(fwd, producer->progress_us + patience_us)) {
+        uint64_t overtaken_us = TAILQ_FIRST(&producer->flights)->overtaken_us;
+        if (overtaken_us != 0 && overtaken_us + patience_us / 2 < producer->progress_us &&
+            fwd_is_due(fwd, overtaken_us + patience_us)) {
+            fwd_sources_stalled(fwd, link, overtaken_us); /* the link works for the others */
+            link_close(fwd, link);
+        } else if (fwd_is_due(fwd, producer->progress_us + patience_us)) {
             link_stall(fwd, link);
         }
         return;
@@ -204,23 +224,29 @@ static void group_join(struct forwarder *fwd)
     }
 }
 
-static bool awaits_acknowledgements(const struct fwd_link *link)
+static bool awaits_acknowledgements(const struct forwarder *fwd)
 {
-    return link->producer != NULL && link->producer->flight_count > 0;
+    for (size_t i = 0; i < FWD_LINKS; i++) {
+        if (fwd->links[i].producer != NULL && fwd->links[i].producer->flight_count > 0) {
+            return true;
+        }
+    }
+    return false;
 }
 
-/* Wait a little for what is in flight, so that the next member does not send it again. Then leave. */
+/* Wait a little for what is in flight, so that the next member does not send it again, and for the ends
+ * of the spans. Then leave. */
 static void group_leave(struct forwarder *fwd)
 {
-    bool waits = fwd->away_us == 0 &&
-                 (awaits_acknowledgements(&fwd->main) || awaits_acknowledgements(&fwd->trial));
+    fwd_sources_close(fwd);
+    bool waits = (fwd->away_us == 0 && awaits_acknowledgements(fwd)) ||
+                 fwd_origins_are_writing(&fwd->origins);
 
     if (!fwd->is_member) {
         notify(fwd, &fwd->has_drained);
     } else if (!fwd->is_leaving && (!waits || fwd_is_due(fwd, fwd->drain_us))) {
         fwd->is_leaving = true;
-        link_close(fwd, &fwd->main);
-        link_close(fwd, &fwd->trial);
+        links_close(fwd);
         fwd->gateway->leave_group(fwd->client, GROUP_TAG);
     }
 }
@@ -250,8 +276,6 @@ static void timer_set(struct forwarder *fwd)
 
 static void step(struct forwarder *fwd)
 {
-    struct fwd_link *const links[] = {&fwd->main, &fwd->trial};
-
     if (fwd->client == NULL) {
         return;
     }
@@ -259,19 +283,26 @@ static void step(struct forwarder *fwd)
     fwd->next_us = FWD_NEVER;
 
     /* Results come first, so that a producer which has failed gets no further record. */
-    for (size_t i = 0; i < 2; i++) {
-        if (links[i]->producer != NULL) {
-            fwd_producer_poll(fwd, links[i]);
+    for (size_t i = 0; i < FWD_LINKS; i++) {
+        if (fwd->links[i].producer != NULL) {
+            fwd_producer_poll(fwd, &fwd->links[i]);
         }
     }
+    bool has_origins = fwd_origins_poll(&fwd->origins, fwd->now_us);
+    if (fwd_schemas_poll(&fwd->schemas, fwd->now_us) || has_origins) {
+        fwd_sources_release(fwd);
+    }
     fwd->gateway->poll(fwd->client);
+    if (fwd->schemas.outcome != NULL) {
+        (void)fwd_is_due(fwd, fwd->now_us + FWD_SCHEMAS_POLL_US);
+    }
 
-    for (size_t i = 0; i < 2; i++) {
-        if (links[i]->producer != NULL) {
-            link_check(fwd, links[i]);
+    for (size_t i = 0; i < FWD_LINKS; i++) {
+        if (fwd->links[i].producer != NULL) {
+            link_check(fwd, &fwd->links[i]);
         }
-        if (links[i]->producer == NULL) {
-            link_open(fwd, links[i]);
+        if (fwd->links[i].producer == NULL) {
+            link_open(fwd, &fwd->links[i]);
         }
     }
     (void)fwd_producers_collect(fwd);
@@ -325,9 +356,10 @@ static void on_stop(struct sti_task *task)
     struct forwarder *fwd = FWD_OF(task, stop);
     const struct sti_host *host = fwd->host;
 
-    link_close(fwd, &fwd->main);
-    link_close(fwd, &fwd->trial);
+    links_close(fwd);
     fwd_sources_free(fwd);
+    fwd_origins_fini(&fwd->origins);
+    fwd_schemas_fini(&fwd->schemas);
     fwd->gateway->close(fwd->client);
     fwd->client = NULL;
     (void)host->timer_cancel(host->ctx, &fwd->timer);
@@ -367,7 +399,7 @@ static int client_open(struct forwarder *fwd, struct sti_err *err)
     struct sti_binding binding;
     struct sti_err cause;
 
-    int rc = host->bind(host->ctx, STI_GATEWAY_ID, NULL, STI_GATEWAY_MAJOR, 1, &binding, err);
+    int rc = host->bind(host->ctx, STI_GATEWAY_ID, NULL, STI_GATEWAY_MAJOR, 2, &binding, err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -392,7 +424,8 @@ int fwd_start(void *self, struct sti_err *err)
     fwd->end.run = on_end;
     fwd->timer = (struct sti_timer){.task.run = on_timer, .strand = &fwd->strand};
     fwd->timer_us = FWD_NEVER;
-    fwd->main.window = fwd->trial.window = WINDOW_INIT;
+    fwd->main.window = fwd->trial.window = fwd->single.window = WINDOW_INIT;
+    fwd->single.is_single = true;
     fwd->batch_bytes = FWD_BATCH_BYTES;
     TAILQ_INIT(&fwd->sources);
     fwd_report_init(fwd);
@@ -411,6 +444,10 @@ int fwd_start(void *self, struct sti_err *err)
         fwd_producers_abandon(fwd, UINT32_MAX);
         return rc;
     }
+
+    fwd->site = (struct fwd_site){host, fwd->gateway, fwd->gateway_self, fwd_wake, fwd};
+    fwd_origins_init(&fwd->origins, &fwd->site, fwd->conf->site);
+    fwd_schemas_init(&fwd->schemas, &fwd->site, &fwd->conf->registry);
 
     host->strand_init(host->ctx, &fwd->strand);
     host->strand_post(host->ctx, &fwd->strand, &fwd->step);

@@ -6,47 +6,56 @@
  * A *source* is an assigned partition of the site, and a *flight* is one of its records that the
  * centre has not acknowledged. A *link* has one producer at a time.
  *
+ * Only producer.c and properties.c speak Kafka. The group, commits, pauses and reports reach the centre
+ * through their functions, and get its errors as a struct fwd_refusal.
+ *
  * Only the forwarder's strand uses these structs, unless a comment names another thread.
  */
 #ifndef STREAMIT_FORWARDER_KAFKA_FORWARDER_H
 #define STREAMIT_FORWARDER_KAFKA_FORWARDER_H
 
-#include <librdkafka/rdkafka.h>
 #include <pthread.h>
 #include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/param.h>
 #include <sys/queue.h>
 
+#include "origins.h"
+#include "schemas.h"
 #include "streamit/alloc.h"
-#include "streamit/gateway.h"
-#include "topic_names.h"
 #include "window.h"
 
-#define FWD_ORIGIN_HEADER "streamit-origin"
-#define FWD_GROUP_PREFIX  STI_PLUGIN_GROUP_PREFIX "forwarder."
-#define FWD_NEVER         UINT64_MAX
-#define FWD_SECOND_US     UINT64_C(1000000)
+#define FWD_GROUP_PREFIX STI_PLUGIN_GROUP_PREFIX "forwarder."
+#define FWD_NEVER        UINT64_MAX
 
 enum {
-    FWD_SITE_MAX = 64,
+    FWD_LINKS = 3,
     FWD_GROUP_SIZE = 128,
     FWD_BATCH_BYTES = 1000000 /* below the default limit of Kafka and of StreamIt */
 };
 
 struct fwd_conf {
     const char *to, *site, *topics, *target, *properties;
+    struct fwd_registry_conf registry;
     int32_t compression;
     int64_t bytes_per_s;
 };
 
 extern const char *const fwd_compressions[];
 
-/* A record, by its place in the log of a source. */
-struct fwd_mark {
-    int64_t offset; /* -1: none */
-    int32_t epoch;
+/* Why the centre has not stored a record. */
+struct fwd_refusal {
+    enum fwd_cause {
+        FWD_CAUSE_NONE,
+        FWD_CAUSE_PRODUCER, /* it says nothing about the record: the producer has failed */
+        FWD_CAUSE_RECORD,   /* it is a record of the batch */
+        FWD_CAUSE_PARTITION,
+        FWD_CAUSE_TOPIC /* it is missing or forbidden */
+    } cause;
+    bool is_about_time;
+    char reason[88];
 };
 
 struct fwd_flight {
@@ -55,12 +64,13 @@ struct fwd_flight {
     struct fwd_route *route;
     int64_t offset;
     struct fwd_mark previous; /* the record of its source before it */
+    int64_t timestamp;
     uint64_t sent_us;
+    uint64_t overtaken_us;       /* 0, or when a later one was first acknowledged before it */
     uint64_t acknowledged_bytes; /* of its producer, at that time */
     uint32_t bytes;
-    uint32_t spread; /* chooses the partition if there is no key. librdkafka's threads read it */
-    int32_t slot;    /* its partition at the centre; -1: not known yet */
-    bool is_probe;   /* nothing follows it to its partition until it is acknowledged */
+    int32_t slot;  /* its partition at the centre; -1: a question. librdkafka's threads read it */
+    bool is_probe; /* nothing follows it to its partition until it is acknowledged */
 };
 TAILQ_HEAD(fwd_flights, fwd_flight);
 
@@ -68,8 +78,10 @@ TAILQ_HEAD(fwd_flights, fwd_flight);
 enum fwd_trouble {
     FWD_FINE,
     FWD_SEARCHING, /* the centre has refused a batch, and halving finds the record at fault */
-    FWD_REFUSED,   /* it refuses the next record */
-    FWD_BLOCKED    /* it refuses the topic, which is missing or forbidden */
+    FWD_SKIPPING,  /* an operator has skipped a refused record, and gives up the rest of its run */
+    FWD_SUSPECT,   /* the next record got no response in time */
+    FWD_REFUSED,   /* the centre refuses the next record */
+    FWD_BLOCKED    /* it refuses the topic or the partition, or does not acknowledge */
 };
 
 struct fwd_source {
@@ -77,7 +89,13 @@ struct fwd_source {
     struct sti_gateway_partition *partition;
     const char *topic;
     int32_t index;
-    uint32_t spread;
+    uint32_t spread; /* chooses the partition of records without a key */
+    struct fwd_origin *origin;
+    struct fwd_schema_use schemas;
+    int64_t first_commit; /* what the group had at the assignment, until the first record; or 0 */
+    bool owes_commit;     /* of `taken` */
+    int64_t first_end;    /* of the log, when that was first known; -1 until then */
+    bool has_looped;      /* it has left out a record of this site */
 
     struct fwd_flights flights; /* in the order of the log, all in one producer */
     uint32_t flight_count;
@@ -86,11 +104,14 @@ struct fwd_source {
     struct fwd_link *link;   /* of its flights */
     struct fwd_route *route; /* in that link's producer; NULL: not looked up yet */
     bool is_paused;          /* it has not taken a record */
+    bool is_held;            /* that record waits for its origin or its schema */
     int32_t awaited_slot;    /* that record's partition at the centre; -1: not known */
 
     enum fwd_trouble trouble;
-    rd_kafka_resp_err_t refusal;
-    int64_t refused_offset;
+    struct fwd_refusal refusal;
+    int64_t refused_offset, refused_timestamp;
+    int64_t skipped_first, skipped_count; /* of the current run */
+    bool is_reported_held;
     uint32_t suspect_count; /* the next records, of which the centre may refuse one */
     uint32_t flights_max;   /* while there are such records */
     uint64_t trouble_us, retry_us;
@@ -102,9 +123,9 @@ struct fwd_source {
 /* A topic of the centre, in one producer. */
 struct fwd_route {
     SLIST_ENTRY(fwd_route) node;
-    rd_kafka_topic_t *topic;
+    struct rd_kafka_topic_s *topic;
     _Atomic int32_t partition_count; /* 0: not known. librdkafka's threads set it */
-    bool is_probing;                 /* a record is in flight whose partition was not known */
+    bool is_probing;                 /* a question for that number is in flight */
     int32_t slot_count;
     struct fwd_slot {
         uint64_t acknowledged_us; /* 0: never */
@@ -114,8 +135,8 @@ struct fwd_route {
 
 struct fwd_producer {
     SLIST_ENTRY(fwd_producer) node; /* in forwarder->retired */
-    rd_kafka_t *client;
-    rd_kafka_queue_t *events;
+    struct rd_kafka_s *client;
+    struct rd_kafka_queue_s *events;
     bool is_watched; /* an event wakes the forwarder */
     SLIST_HEAD(, fwd_route) routes;
     uint32_t route_count;
@@ -133,6 +154,7 @@ struct fwd_producer {
 
 struct fwd_link {
     struct fwd_producer *producer; /* or NULL */
+    bool is_single; /* one record of a source is in flight, so the producer is not idempotent */
     struct window window;
     uint64_t restart_us; /* the earliest time for the next producer */
     uint64_t restart_pause_us;
@@ -145,6 +167,9 @@ struct forwarder {
     void *gateway_self;
     struct sti_gateway_client *client;
     char group[FWD_GROUP_SIZE];
+    struct fwd_site site;
+    struct fwd_origins origins;
+    struct fwd_schemas schemas;
 
     /* forwarder.c */
     struct sti_strand strand;
@@ -167,8 +192,14 @@ struct forwarder {
     uint64_t rate_remainder; /* what `send_us` lacks, in units of 1 / bytes_per_s microseconds */
     uint64_t send_us;        /* by the limit on the rate, the earliest time for the next record */
 
-    /* Sources in trouble use the second link, so that their failures do not disturb the others. */
-    struct fwd_link main, trial;
+    /* Sources in trouble use other links, so that their failures do not disturb the rest: `trial`
+     * for a search, and otherwise `single`, whose producer reports each error and survives it. */
+    union {
+        struct {
+            struct fwd_link main, trial, single;
+        };
+        struct fwd_link links[FWD_LINKS];
+    };
     uint32_t batch_bytes;               /* of the next producer */
     SLIST_HEAD(, fwd_producer) retired; /* those whose destroyers may still run */
     uint64_t check_us; /* the earliest time to check a centre while nothing waits */
@@ -181,9 +212,11 @@ struct forwarder {
     struct sti_err group_error;
     uint64_t lost_count, lost_us, report_us;
     uint32_t missing_count; /* the names in the option `topics` that no topic has */
+    uint64_t started_us;
+    bool is_reported_unstored;
     char lost_topic[FWD_TOPIC_MAX + 1];
     struct {
-        struct sti_metric *records, *bytes, *lost, *away, *waiting, *stopped;
+        struct sti_metric *records, *bytes, *lost, *away, *waiting, *stopped, *skipped, *missing;
     } metrics;
 };
 
@@ -233,9 +266,18 @@ void fwd_sources_free(struct forwarder *fwd);
 
 /* Take the acknowledgement of a flight, before its producer frees it. */
 void fwd_source_acknowledged(struct forwarder *fwd, struct fwd_flight *flight);
-/* Take the refusal of a record. @param batch_count  the records that have failed with it */
-void fwd_source_refused(struct forwarder *fwd, struct fwd_source *source, rd_kafka_resp_err_t code,
-                        int64_t offset, size_t batch_count);
+/* Give up a refused flight if its source is skipping. @return true if its producer may free it */
+bool fwd_source_skips(struct forwarder *fwd, struct fwd_flight *flight, struct fwd_refusal refusal);
+/* Take the refusal of a flight, which may be a question.
+ * @param batch_count  the records that have failed with it */
+void fwd_sources_refused(struct forwarder *fwd, const struct fwd_flight *flight,
+                         struct fwd_refusal refusal, size_t batch_count);
+/* Note that a link's oldest flight, and all that were sent until `sent_us`, get no response. */
+void fwd_sources_stalled(struct forwarder *fwd, const struct fwd_link *link, uint64_t sent_us);
+/* Close the spans of all sources, when the client is paused for good. */
+void fwd_sources_close(struct forwarder *fwd);
+/* Offer the records again that have waited for their origins or schemas. */
+void fwd_sources_release(struct forwarder *fwd);
 /* Drop the flights of a link whose producer is about to be retired, and read them again. */
 void fwd_sources_rewind(struct forwarder *fwd, const struct fwd_link *link);
 /* True if a source of the link waits for nothing but a producer. */
@@ -244,15 +286,6 @@ bool fwd_sources_need(struct forwarder *fwd, const struct fwd_link *link);
 void fwd_sources_resume(struct forwarder *fwd);
 
 /* ---- producer.c ----------------------------------------------------------------------------- */
-
-/* What a failed record says about its cause. */
-enum fwd_cause {
-    FWD_CAUSE_PRODUCER, /* nothing: the producer has failed */
-    FWD_CAUSE_RECORD,   /* it is a record of the batch */
-    FWD_CAUSE_TOPIC
-};
-
-enum fwd_cause fwd_cause_of(rd_kafka_resp_err_t code);
 
 /* Give a link a producer. It begins to connect, and never waits for that.
  * @return STI_OK; STI_E_CONFIG, for example if a certificate cannot be read */
@@ -266,17 +299,21 @@ void fwd_producers_abandon(struct forwarder *fwd, uint32_t deadline_ms);
 
 /* Find or add the route to a topic. @return NULL if librdkafka refuses its name */
 struct fwd_route *fwd_route_get(struct fwd_producer *producer, const char *topic);
-/* The partition of a record at the centre; -1 if their number is not known yet. */
-int32_t fwd_route_slot(struct fwd_route *route, const struct sti_record *record, uint32_t spread);
+/* Choose the partition for the records without a key of one partition of a site. */
+uint32_t fwd_spread_of(const char *site, const char *topic, int32_t index);
+/* The partition of a record at the centre, among the first `count`. */
+int32_t fwd_route_slot(struct fwd_route *route, const struct sti_record *record, uint32_t spread,
+                       int32_t count);
 /* True if a record can go to that partition without a risk to the order. */
 bool fwd_route_is_open(const struct fwd_route *route, int32_t slot, uint64_t now_us);
 /* True if a link with a producer has room for another record. */
 bool fwd_link_has_room(const struct fwd_link *link);
-/* Send a record, with one more header. The caller has set `route`, `spread` and `slot` of the flight.
- * @return 0, and the producer owns the flight; or why the record was not taken */
-rd_kafka_resp_err_t fwd_producer_send(struct forwarder *fwd, struct fwd_producer *producer,
-                                      struct fwd_flight *flight, const struct sti_record *record,
-                                      const char *origin);
+/* Send a record, with one more header. The caller has set `route` and `slot` of the flight.
+ * With the slot -1 it is a *question*: nothing is stored, but the route learns its partitions.
+ * @return no cause, and the producer owns the flight; or why the record was not taken */
+struct fwd_refusal fwd_producer_send(struct forwarder *fwd, struct fwd_producer *producer,
+                                     struct fwd_flight *flight, const struct sti_record *record,
+                                     const char *origin);
 /* Take the acknowledgements, refusals and errors of a link's producer. From the first call on, they
  * wake the forwarder. */
 void fwd_producer_poll(struct forwarder *fwd, struct fwd_link *link);
@@ -285,10 +322,12 @@ bool fwd_producer_had_contact(struct fwd_producer *producer);
 
 /* ---- properties.c --------------------------------------------------------------------------- */
 
+struct rd_kafka_conf_s;
+
 /* Build librdkafka's configuration. The caller destroys it. Any thread.
  * @return STI_OK, STI_E_CONFIG */
-int fwd_properties_build(const struct fwd_conf *conf, uint32_t batch_bytes, rd_kafka_conf_t **out,
-                         struct sti_err *err);
+int fwd_properties_build(const struct fwd_conf *conf, uint32_t batch_bytes, bool is_single,
+                         struct rd_kafka_conf_s **out, struct sti_err *err);
 
 /* ---- report.c ------------------------------------------------------------------------------- */
 
@@ -299,6 +338,10 @@ void fwd_report(struct forwarder *fwd);
 /* Count and log records that were deleted before the centre had acknowledged them. */
 void fwd_report_lost(struct forwarder *fwd, const struct fwd_source *source, int64_t first,
                      uint64_t count);
+/* Count a record that is left out because it has been at this site before. */
+void fwd_report_loop(struct forwarder *fwd, struct fwd_source *source, int64_t offset);
+/* Log the run of refused records that a source has skipped, if there is one. */
+void fwd_report_skipped(struct forwarder *fwd, struct fwd_source *source);
 /* Log that a source has stopped, or goes on again. */
 void fwd_report_trouble(struct forwarder *fwd, const struct fwd_source *source);
 

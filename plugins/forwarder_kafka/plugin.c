@@ -1,6 +1,8 @@
 /* plugin.c -- the options and the descriptor of forwarder_kafka, which sends the records of a site
  * to a central cluster. README.md has its rules. */
+#include <librdkafka/rdkafka.h>
 #include <time.h>
+#include <unistd.h>
 
 #include "forwarder.h"
 #include "streamit/option_row.h"
@@ -21,6 +23,14 @@ static const struct sti_option *const options[] = {
                       "Lines KEY=VALUE with librdkafka's properties for TLS and SASL; write "
                       "file:PATH to keep their secrets in a file.",
                       .flags = STI_OPT_SECRET),
+    STI_OPTION_STRING(struct fwd_conf, "registry", registry.url, NULL, 1, 2048,
+                      "URL of the centre's schema registry, in which the schemas of records are "
+                      "registered; or \"same\" if it has the IDs of the site's registry."),
+    STI_OPTION_STRING(struct fwd_conf, "registry_credentials", registry.credentials, NULL, 1, 4095,
+                      "USER:PASSWORD for that registry; write file:PATH to keep them in a file.",
+                      .flags = STI_OPT_SECRET),
+    STI_OPTION_STRING(struct fwd_conf, "registry_ca_file", registry.ca_file, NULL, 1, 4095,
+                      "PEM file with the CAs of that registry (default: those of the system)."),
     STI_OPTION_ENUM(struct fwd_conf, "compression", compression, "zstd", fwd_compressions,
                     "Compression of the batches that are sent."),
     STI_OPTION_INT(struct fwd_conf, "bytes_per_s", bytes_per_s, "0", 0, INT64_C(1) << 40, "bytes",
@@ -122,6 +132,22 @@ static const char *topics_mistake(const char *text)
     return depth != 0 ? "has a parenthesis without its partner" : NULL;
 }
 
+static int registry_check(const struct fwd_registry_conf *conf, struct sti_err *err)
+{
+    bool has_url = conf->url != NULL && strcmp(conf->url, FWD_REGISTRY_SAME) != 0;
+
+    if (conf->credentials != NULL && (!has_url || strchr(conf->credentials, ':') == NULL)) {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "registry_credentials: expected USER:PASSWORD, and a URL in registry");
+    }
+    if (conf->ca_file != NULL &&
+        (!has_url || strncmp(conf->url, "https:", 6) != 0 || access(conf->ca_file, R_OK) != 0)) {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "registry_ca_file: expected a readable file, and https:// in registry");
+    }
+    return has_url ? fwd_registry_check_url(conf->url, err) : STI_OK;
+}
+
 static int conf_check(const struct fwd_conf *conf, struct sti_err *err)
 {
     rd_kafka_conf_t *properties;
@@ -146,7 +172,10 @@ static int conf_check(const struct fwd_conf *conf, struct sti_err *err)
         rc = target_check(conf->target, err);
     }
     if (rc == STI_OK) {
-        rc = fwd_properties_build(conf, FWD_BATCH_BYTES, &properties, err);
+        rc = registry_check(&conf->registry, err);
+    }
+    if (rc == STI_OK) {
+        rc = fwd_properties_build(conf, FWD_BATCH_BYTES, false, &properties, err);
     }
     if (rc == STI_OK) {
         rd_kafka_conf_destroy(properties);
@@ -197,7 +226,7 @@ static const struct sti_lifecycle lifecycle = {.struct_size = sizeof lifecycle,
 static const struct sti_requirement needs_gateway = {.struct_size = sizeof needs_gateway,
                                                      .iface = STI_GATEWAY_ID,
                                                      .major = STI_GATEWAY_MAJOR,
-                                                     .minor = 1};
+                                                     .minor = 2};
 static const struct sti_requirement *const needs[] = {&needs_gateway, NULL};
 
 /* It is resident, because a thread of librdkafka may wait for a name server beyond `stop`. */
@@ -205,7 +234,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .magic = STI_PLUGIN_MAGIC,
     .struct_size = sizeof(struct sti_plugin),
     .abi_major = STI_ABI_MAJOR,
-    .abi_minor = 4,
+    .abi_minor = 5,
     .flags = STI_PLUGIN_LIVE | STI_PLUGIN_RESIDENT,
     .name = "forwarder_kafka",
     .version = "0.6.0",

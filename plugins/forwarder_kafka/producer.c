@@ -10,9 +10,13 @@
  * - But it accepts any sequence number from a producer that it does not know in a partition. So the
  *   first record for a partition is a *probe*: nothing follows until it is acknowledged.
  *
+ * librdkafka tells the number of partitions only to a partitioner. So the first flight of a route is a
+ * *question*: a message that the partitioner refuses, and that never leaves the site.
+ *
  * rd_kafka_destroy waits for name lookups, which can take minutes. So it runs on a thread of its own,
  * the *destroyer*, which uses only the producer's memory.
  */
+#include <librdkafka/rdkafka.h>
 #include <signal.h>
 #include <sys/socket.h>
 #include <time.h>
@@ -24,12 +28,17 @@ enum {
     KNOWN_US = 60000000,  /* after an acknowledgement, the centre knows the producer this long */
     BATCH_BYTES_MIN = 512,
     ABANDON_MS = 1000,
+    /* Since librdkafka 2.4, for the good records of a batch that has several bad ones. */
+    INVALID_DIFFERENT_RECORD = -138,
     SCRAM_VERSION_MIN = 0x02060100 /* of librdkafka; older ones send their nonce twice */
 };
 
-enum fwd_cause fwd_cause_of(rd_kafka_resp_err_t code)
+static enum fwd_cause cause_of(rd_kafka_resp_err_t code)
 {
-    switch (code) {
+    switch ((int)code) {
+    case RD_KAFKA_RESP_ERR_NO_ERROR:
+        return FWD_CAUSE_NONE;
+    case INVALID_DIFFERENT_RECORD:
     case RD_KAFKA_RESP_ERR_MSG_SIZE_TOO_LARGE:
     case RD_KAFKA_RESP_ERR_RECORD_LIST_TOO_LARGE:
     case RD_KAFKA_RESP_ERR_INVALID_MSG:
@@ -44,14 +53,31 @@ enum fwd_cause fwd_cause_of(rd_kafka_resp_err_t code)
     case RD_KAFKA_RESP_ERR__PURGE_INFLIGHT:
     case RD_KAFKA_RESP_ERR__PURGE_QUEUE:
     case RD_KAFKA_RESP_ERR__QUEUE_FULL:
+    case RD_KAFKA_RESP_ERR__TRANSPORT:
     case RD_KAFKA_RESP_ERR_DUPLICATE_SEQUENCE_NUMBER:
     case RD_KAFKA_RESP_ERR_INVALID_PRODUCER_EPOCH:
     case RD_KAFKA_RESP_ERR_OUT_OF_ORDER_SEQUENCE_NUMBER:
     case RD_KAFKA_RESP_ERR_UNKNOWN_PRODUCER_ID:
         return FWD_CAUSE_PRODUCER;
-    default:
+    case RD_KAFKA_RESP_ERR__UNKNOWN_TOPIC:
+    case RD_KAFKA_RESP_ERR_TOPIC_AUTHORIZATION_FAILED:
+    case RD_KAFKA_RESP_ERR_TOPIC_EXCEPTION:
+    case RD_KAFKA_RESP_ERR_UNKNOWN_TOPIC_OR_PART:
         return FWD_CAUSE_TOPIC;
+    default:
+        return FWD_CAUSE_PARTITION;
     }
+}
+
+static struct fwd_refusal refusal_of(rd_kafka_resp_err_t code)
+{
+    struct fwd_refusal refusal = {.cause = cause_of(code),
+                                  .is_about_time = code == RD_KAFKA_RESP_ERR_INVALID_TIMESTAMP};
+
+    if (refusal.cause != FWD_CAUSE_NONE) {
+        (void)snprintf(refusal.reason, sizeof refusal.reason, "%s", rd_kafka_err2str(code));
+    }
+    return refusal;
 }
 
 /* ---- opening and retiring ------------------------------------------------------------------- */
@@ -82,7 +108,7 @@ int fwd_producer_open(struct forwarder *fwd, struct fwd_link *link, struct sti_e
     rd_kafka_conf_t *conf;
     char reason[200];
 
-    int rc = fwd_properties_build(fwd->conf, fwd->batch_bytes, &conf, err);
+    int rc = fwd_properties_build(fwd->conf, fwd->batch_bytes, link->is_single, &conf, err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -209,22 +235,15 @@ bool fwd_producer_had_contact(struct fwd_producer *producer)
 
 /* ---- routes --------------------------------------------------------------------------------- */
 
-/* As Kafka's Java client does, except that records without a key stay together. */
-static int32_t partition_of(const void *key, size_t key_len, uint32_t spread, int32_t count)
-{
-    if (key == NULL) {
-        return (int32_t)(spread % (uint32_t)count);
-    }
-    return rd_kafka_msg_partitioner_murmur2(NULL, key, key_len, count, NULL, NULL);
-}
-
-/* This is also how the forwarder learns the number of partitions. @thread any of librdkafka too */
+/* This is how the forwarder learns the number of partitions. @thread any of librdkafka too */
 static int32_t partitioner(const rd_kafka_topic_t *topic, const void *key, size_t key_len,
-                           int32_t count, void *route, void *flight)
+                           int32_t count, void *route, void *opaque)
 {
-    (void)topic;
+    const struct fwd_flight *flight = opaque;
+    (void)topic, (void)key, (void)key_len;
+
     atomic_store(&((struct fwd_route *)route)->partition_count, count);
-    return partition_of(key, key_len, ((const struct fwd_flight *)flight)->spread, count);
+    return flight->slot < 0 ? count : flight->slot;
 }
 
 struct fwd_route *fwd_route_get(struct fwd_producer *producer, const char *topic)
@@ -268,12 +287,27 @@ static void slots_grow(struct fwd_route *route, int32_t count)
     route->slot_count = count;
 }
 
-int32_t fwd_route_slot(struct fwd_route *route, const struct sti_record *record, uint32_t spread)
+static uint32_t text_hash(const char *text)
 {
-    int32_t count = atomic_load(&route->partition_count);
+    return (uint32_t)rd_kafka_msg_partitioner_murmur2(NULL, text, strlen(text), INT32_MAX, NULL,
+                                                      NULL);
+}
 
+/* Sites that share a topic start at different partitions of it. */
+uint32_t fwd_spread_of(const char *site, const char *topic, int32_t index)
+{
+    return (text_hash(site) ^ text_hash(topic)) + (uint32_t)index;
+}
+
+/* As Kafka's Java client does, except that records without a key stay together. */
+int32_t fwd_route_slot(struct fwd_route *route, const struct sti_record *record, uint32_t spread,
+                       int32_t count)
+{
     slots_grow(route, count);
-    return count == 0 ? -1 : partition_of(record->key, record->key_len, spread, count);
+    if (record->key == NULL) {
+        return (int32_t)(spread % (uint32_t)count);
+    }
+    return rd_kafka_msg_partitioner_murmur2(NULL, record->key, record->key_len, count, NULL, NULL);
 }
 
 static bool is_known(const struct fwd_route *route, int32_t slot, uint64_t now_us)
@@ -343,15 +377,15 @@ static rd_kafka_resp_err_t produce(struct fwd_producer *producer, struct fwd_fli
     return code;
 }
 
-rd_kafka_resp_err_t fwd_producer_send(struct forwarder *fwd, struct fwd_producer *producer,
-                                      struct fwd_flight *flight, const struct sti_record *record,
-                                      const char *origin)
+struct fwd_refusal fwd_producer_send(struct forwarder *fwd, struct fwd_producer *producer,
+                                     struct fwd_flight *flight, const struct sti_record *record,
+                                     const char *origin)
 {
     struct fwd_route *route = flight->route;
 
     rd_kafka_resp_err_t code = produce(producer, flight, record, origin);
     if (code != RD_KAFKA_RESP_ERR_NO_ERROR) {
-        return code;
+        return refusal_of(code);
     }
 
     flight->bytes = record->key_len + record->value_len + record->headers_len + RECORD_OVERHEAD +
@@ -371,7 +405,7 @@ rd_kafka_resp_err_t fwd_producer_send(struct forwarder *fwd, struct fwd_producer
     producer->flight_bytes += flight->bytes;
     producer->probe_bytes += flight->is_probe ? flight->bytes : 0;
     TAILQ_INSERT_TAIL(&producer->flights, flight, in_producer);
-    return code;
+    return (struct fwd_refusal){.cause = FWD_CAUSE_NONE};
 }
 
 /* ---- results -------------------------------------------------------------------------------- */
@@ -389,18 +423,27 @@ static void flight_end(struct fwd_producer *producer, const struct fwd_flight *f
     }
 }
 
-static void flight_acknowledge(struct forwarder *fwd, struct fwd_producer *producer,
-                               struct fwd_flight *flight, int32_t partition)
+static void flight_free(struct fwd_producer *producer, struct fwd_flight *flight)
 {
-    slots_grow(flight->route, partition + 1);
-    flight->route->slots[partition].acknowledged_us = fwd->now_us;
+    TAILQ_REMOVE(&producer->flights, flight, in_producer);
+    free(flight);
+}
+
+static void flight_acknowledge(struct forwarder *fwd, struct fwd_producer *producer,
+                               struct fwd_flight *flight)
+{
+    struct fwd_flight *oldest = TAILQ_FIRST(&producer->flights);
+    if (oldest->overtaken_us == 0) {
+        oldest->overtaken_us = fwd->now_us;
+    }
+
+    flight->route->slots[flight->slot].acknowledged_us = fwd->now_us;
     producer->acknowledged_bytes += flight->bytes;
     sti_metric_add(fwd->metrics.records, 1);
     sti_metric_add(fwd->metrics.bytes, flight->bytes);
 
     fwd_source_acknowledged(fwd, flight);
-    TAILQ_REMOVE(&producer->flights, flight, in_producer);
-    free(flight);
+    flight_free(producer, flight);
 }
 
 /* Take the results of one batch. */
@@ -418,15 +461,21 @@ static void batch_take(struct forwarder *fwd, struct fwd_link *link, rd_kafka_ev
         flight_end(producer, flight);
         if (message->err == RD_KAFKA_RESP_ERR_NO_ERROR) {
             oldest = oldest.sent_us == FWD_NEVER ? *flight : oldest;
-            flight_acknowledge(fwd, producer, flight, message->partition);
+            flight_acknowledge(fwd, producer, flight);
+            continue;
+        }
+
+        const struct fwd_refusal refusal = refusal_of(message->err);
+        bool is_answer = flight->slot < 0 && atomic_load(&flight->route->partition_count) > 0;
+        if (is_answer || fwd_source_skips(fwd, flight, refusal)) {
+            producer->progress_us = fwd->now_us;
+            flight_free(producer, flight);
             continue;
         }
 
         /* The flight stays in its source, so that no commit passes it. */
         fwd_fail(fwd, producer);
-        if (flight->source != NULL) {
-            fwd_source_refused(fwd, flight->source, message->err, flight->offset, count);
-        }
+        fwd_sources_refused(fwd, flight, refusal, count);
         if (message->err == RD_KAFKA_RESP_ERR_MSG_SIZE_TOO_LARGE ||
             message->err == RD_KAFKA_RESP_ERR_RECORD_LIST_TOO_LARGE) {
             refused_bytes += flight->bytes;

@@ -4,6 +4,8 @@
  * can change what is sent, or when it fails, and a later librdkafka may add more of those. No message
  * of this file shows a part of a line that may be a secret.
  */
+#include <librdkafka/rdkafka.h>
+
 #include "forwarder.h"
 #include "property.h"
 #include "property_line.h"
@@ -12,14 +14,23 @@ const char *const fwd_compressions[] = {"zstd", "lz4", "snappy", "gzip", "none",
 
 /* The rules of README.md depend on these. */
 static const char *const fixed[][2] = {
-    {"enable.idempotence", "true"},
-    {"enable.gapless.guarantee", "true"},          /* after a refused batch, send nothing more */
     {"message.timeout.ms", "0"},                   /* a record that expired would leave a gap */
     {"message.max.bytes", "1000000000"},           /* the centre decides */
     {"sticky.partitioning.linger.ms", "0"},        /* or it overrides our partitioner */
     {"topic.metadata.propagation.max.ms", "2000"}, /* until a missing topic is reported */
+    {"batch.num.messages", "100000"},
+    {NULL}};
+
+/* This producer retries forever and in silence, because a batch that it gave up would leave a gap. */
+static const char *const for_windows[][2] = {
+    {"enable.idempotence", "true"},
+    {"enable.gapless.guarantee", "true"}, /* after a refused batch, send nothing more */
     {"linger.ms", "10"}, /* time to read a whole window, so that it forms few batches */
-    {"batch.num.messages", "100000"}};
+    {NULL}};
+
+/* A single record can leave no gap. So this producer gives up, and names the error. */
+static const char *const for_single_records[][2] = {
+    {"acks", "all"}, {"retries", "2"}, {"linger.ms", "0"}, {NULL}};
 
 /* A name that ends with a dot stands for all that begin with it. */
 static const char *const allowed[] = {"security.protocol",
@@ -72,6 +83,16 @@ static int set_number(rd_kafka_conf_t *conf, const char *key, uint32_t number, s
 
     (void)snprintf(value, sizeof value, "%u", number);
     return set(conf, key, value, err);
+}
+
+static int set_all(rd_kafka_conf_t *conf, const char *const (*rows)[2], struct sti_err *err)
+{
+    int rc = STI_OK;
+
+    for (size_t i = 0; rc == STI_OK && rows[i][0] != NULL; i++) {
+        rc = set(conf, rows[i][0], rows[i][1], err);
+    }
+    return rc;
 }
 
 /* ---- the option `properties` ---------------------------------------------------------------- */
@@ -186,18 +207,18 @@ static int options_apply(rd_kafka_conf_t *conf, const struct fwd_conf *options,
         rc = set_number(conf, "socket.timeout.ms", WINDOW_REQUEST_MS_MAX, err);
     }
 
-    for (size_t i = 0; rc == STI_OK && i < sizeof fixed / sizeof fixed[0]; i++) {
-        rc = set(conf, fixed[i][0], fixed[i][1], err);
-    }
-    return rc;
+    return rc == STI_OK ? set_all(conf, fixed, err) : rc;
 }
 
-int fwd_properties_build(const struct fwd_conf *conf, uint32_t batch_bytes, rd_kafka_conf_t **out,
-                         struct sti_err *err)
+int fwd_properties_build(const struct fwd_conf *conf, uint32_t batch_bytes, bool is_single,
+                         rd_kafka_conf_t **out, struct sti_err *err)
 {
     *out = rd_kafka_conf_new();
 
     int rc = options_apply(*out, conf, batch_bytes, err);
+    if (rc == STI_OK) {
+        rc = set_all(*out, is_single ? for_single_records : for_windows, err);
+    }
     if (rc == STI_OK && conf->properties != NULL) {
         rc = lines_apply(*out, conf->properties, err);
     }

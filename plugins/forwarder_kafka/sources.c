@@ -8,20 +8,28 @@
  * acknowledged then, so the command that skips it loses nothing else.
  *
  *     FINE --a batch is refused--> SEARCHING --one record is refused--> REFUSED
+ *       |--no response in time--> SUSPECT --an error, or none again--> BLOCKED
  *       '--the topic is refused--> BLOCKED           each returns to FINE with acknowledgements
+ *
+ * That command resets the group to the next offset, which assigns the partition again. The new source
+ * is SKIPPING: it sends one record at a time, and gives up each that is refused, until one is accepted
+ * or the backlog ends. Nothing else can show where a run ends without storing a record out of order.
  */
 #include <inttypes.h>
 
 #include "forwarder.h"
 
 enum {
-    ORIGIN_SIZE = FWD_SITE_MAX + FWD_TOPIC_MAX + 64,
     TARGET_SIZE = 2 * FWD_TOPIC_MAX, /* a name that is cut here is too long for the centre anyway */
-    RETRY_MIN_S = 2,
     RETRY_TOPIC_MAX_S = 300,
     RETRY_RECORD_MAX_S = 3600, /* each attempt sends the whole record */
     BURST_US = 250000          /* what the limit on the rate lets pass at once */
 };
+
+static const struct fwd_refusal invalid_name = {.cause = FWD_CAUSE_TOPIC, .reason = "invalid name"};
+static const struct fwd_refusal silence = {
+    .cause = FWD_CAUSE_PARTITION,
+    .reason = "no response; a partition may have no leader that this site can reach"};
 
 /* ---- assignments ---------------------------------------------------------------------------- */
 
@@ -44,16 +52,11 @@ static void target_format(const struct fwd_conf *conf, const char *topic, char o
     out[len] = '\0';
 }
 
-static uint32_t text_hash(const char *text)
-{
-    return (uint32_t)rd_kafka_msg_partitioner_murmur2(NULL, text, strlen(text), INT32_MAX, NULL,
-                                                      NULL);
-}
-
 void *fwd_source_assigned(void *user, struct sti_gateway_partition *partition, const char *topic,
                           int32_t index)
 {
     struct forwarder *fwd = user;
+    struct sti_gateway_assignment assignment = {.struct_size = sizeof assignment};
     char target[TARGET_SIZE];
 
     target_format(fwd->conf, topic, target);
@@ -66,8 +69,12 @@ void *fwd_source_assigned(void *user, struct sti_gateway_partition *partition, c
     source->link = &fwd->main;
     TAILQ_INIT(&source->flights);
 
-    /* Sites that share a topic start at different partitions of it. */
-    source->spread = (text_hash(fwd->conf->site) ^ text_hash(topic)) + (uint32_t)index;
+    fwd->gateway->describe_partition(partition, &assignment);
+    source->origin = fwd_origin_acquire(&fwd->origins, topic, index, assignment.topic_id);
+    source->schemas = (struct fwd_schema_use){.topic = topic, .target = source->target};
+    source->first_commit = assignment.committed;
+    source->first_end = -1;
+    source->spread = fwd_spread_of(fwd->conf->site, topic, index);
 
     TAILQ_INSERT_TAIL(&fwd->sources, source, node);
     fwd->source_count++;
@@ -100,6 +107,8 @@ void fwd_source_revoked(void *user, void *state)
     struct fwd_source *source = state;
 
     flights_drop(fwd, source);
+    fwd_report_skipped(fwd, source);
+    fwd_origin_release(source->origin);
     TAILQ_REMOVE(&fwd->sources, source, node);
     fwd->source_count--;
     free(source);
@@ -125,59 +134,97 @@ static void trouble_set(struct forwarder *fwd, struct fwd_source *source, enum f
     source->retry_us = 0;
     if (is_news) {
         source->trouble_us = fwd->now_us;
+        fwd_report_skipped(fwd, source);
     }
     if (is_news && (was_stopped || fwd_source_is_stopped(source))) {
         fwd_report_trouble(fwd, source);
     }
 
-    /* A fault that has lasted long is not repaired soon, and each attempt costs traffic. */
     if (fwd_source_is_stopped(source)) {
         uint64_t max_s = trouble == FWD_REFUSED ? RETRY_RECORD_MAX_S : RETRY_TOPIC_MAX_S;
-        uint64_t pause_us =
-            MAX((fwd->now_us - source->trouble_us) / 4, RETRY_MIN_S * FWD_SECOND_US);
-        source->retry_us = fwd->now_us + MIN(pause_us, max_s * FWD_SECOND_US);
+        source->retry_us = fwd_retry_us(fwd->now_us, source->trouble_us, max_s);
+    }
+    if (trouble == FWD_REFUSED || trouble == FWD_FINE) {
+        fwd_origin_set_refused(&fwd->origins, source->origin,
+                               trouble == FWD_REFUSED ? source->refused_offset + 1 : 0);
     }
 }
 
-/* Block the sources that have records for a topic, so that they do not each find that out. */
-static void topic_refused(struct forwarder *fwd, struct fwd_source *first, rd_kafka_resp_err_t code)
+/* Let a source send one record at a time, until one is acknowledged. */
+static void single_out(struct forwarder *fwd, struct fwd_source *source, enum fwd_trouble trouble)
 {
-    struct fwd_source *source;
+    source->suspect_count = source->flights_max = 1;
+    trouble_set(fwd, source, trouble);
+}
 
-    TAILQ_FOREACH (source, &fwd->sources, node) {
-        bool has_records = source == first || source->is_paused || source->flight_count > 0;
-        if (has_records && source->link == first->link &&
-            strcmp(source->target, first->target) == 0) {
-            source->refusal = code;
-            source->suspect_count = source->flights_max = 1;
-            source->is_judged = true;
-            trouble_set(fwd, source, FWD_BLOCKED);
+static void block(struct forwarder *fwd, struct fwd_source *source, struct fwd_refusal refusal)
+{
+    source->refusal = refusal;
+    source->is_judged = true;
+    single_out(fwd, source, FWD_BLOCKED);
+}
+
+void fwd_sources_refused(struct forwarder *fwd, const struct fwd_flight *flight,
+                         struct fwd_refusal refusal, size_t batch_count)
+{
+    struct fwd_source *source = flight->source;
+    enum fwd_cause cause = refusal.cause;
+    bool is_question = flight->slot < 0;
+
+    if (cause == FWD_CAUSE_PRODUCER || (!is_question && (source == NULL || source->is_judged))) {
+        return;
+    }
+    fwd->away_us = 0; /* a refusal is a response too */
+
+    /* Block the sources that have records for the topic, so that they do not each find that out. */
+    if (is_question || cause == FWD_CAUSE_TOPIC) {
+        TAILQ_FOREACH (source, &fwd->sources, node) {
+            bool has_records = source == flight->source || source->flight_count > 0 ||
+                               (source->is_paused && !source->is_held);
+            if (has_records && source->route == flight->route) {
+                source->link->restart_pause_us = 0;
+                block(fwd, source, refusal);
+            }
         }
-    }
-}
-
-void fwd_source_refused(struct forwarder *fwd, struct fwd_source *source, rd_kafka_resp_err_t code,
-                        int64_t offset, size_t batch_count)
-{
-    enum fwd_cause cause = fwd_cause_of(code);
-    if (cause == FWD_CAUSE_PRODUCER || source->is_judged) {
         return;
     }
 
-    fwd->away_us = 0; /* a refusal is a response too */
     source->link->restart_pause_us = 0;
-    if (cause == FWD_CAUSE_TOPIC) {
-        topic_refused(fwd, source, code);
+    if (cause == FWD_CAUSE_PARTITION) {
+        block(fwd, source, refusal);
         return;
     }
 
     bool is_alone = batch_count == 1 && source->flight_count == 1;
     source->is_judged = true;
-    source->refusal = code;
-    source->refused_offset = offset;
+    source->refusal = refusal;
+    source->refused_offset = flight->offset;
+    source->refused_timestamp = flight->timestamp;
     source->suspect_count = MAX(source->flight_count, 1);
     source->flights_max = MAX(source->flight_count / 2, 1);
     trouble_set(fwd, source, is_alone ? FWD_REFUSED : FWD_SEARCHING);
+}
+
+void fwd_sources_stalled(struct forwarder *fwd, const struct fwd_link *link, uint64_t sent_us)
+{
+    const struct fwd_flight *oldest = TAILQ_FIRST(&link->producer->flights);
+    struct fwd_source *source;
+
+    TAILQ_FOREACH (source, &fwd->sources, node) {
+        const struct fwd_flight *first = TAILQ_FIRST(&source->flights);
+        bool has_asked = oldest->slot < 0 && source->route == oldest->route && source->is_paused;
+        if (source->link != link || !(has_asked || (first != NULL && first->sent_us <= sent_us))) {
+            continue;
+        }
+
+        if (!link->is_single) {
+            single_out(fwd, source, FWD_SUSPECT);
+        } else if (fwd->away_us == 0) {
+            block(fwd, source, silence);
+        } else if (source->trouble == FWD_SUSPECT) {
+            trouble_set(fwd, source, FWD_FINE); /* the whole centre is away */
+        }
+    }
 }
 
 void fwd_source_skipped(void *user, void *state, int64_t first, int64_t end)
@@ -189,33 +236,37 @@ void fwd_source_skipped(void *user, void *state, int64_t first, int64_t end)
     fwd_report_lost(fwd, source, first, (uint64_t)(end - first));
 
     if (source->trouble == FWD_REFUSED && source->refused_offset < end) {
+        fwd_origin_set_refused(&fwd->origins, source->origin, 0);
         trouble_set(fwd, source, FWD_SEARCHING);
     }
 }
 
 /* ---- sending -------------------------------------------------------------------------------- */
 
-/* Move a source to the link that suits it. It keeps its link while it has flights there. */
-static void link_choose(struct forwarder *fwd, struct fwd_source *source)
+static struct fwd_link *link_for(struct forwarder *fwd, const struct fwd_source *source)
 {
-    struct fwd_link *link = source->trouble == FWD_FINE ? &fwd->main : &fwd->trial;
+    if (source->trouble == FWD_FINE) {
+        return &fwd->main;
+    }
+    return source->trouble == FWD_SEARCHING ? &fwd->trial : &fwd->single;
+}
+
+/* True if nothing in the source itself keeps it from sending. This moves it to the link that suits it,
+ * once it has no flights on the old one. */
+static bool is_ready(struct forwarder *fwd, struct fwd_source *source)
+{
+    struct fwd_link *link = link_for(fwd, source);
 
     if (link != source->link && source->flight_count == 0) {
         source->link = link;
         source->route = NULL;
         source->is_judged = false;
     }
-}
-
-/* True if nothing in the source itself keeps it from sending. */
-static bool is_ready(struct forwarder *fwd, struct fwd_source *source)
-{
-    link_choose(fwd, source);
-    if (source->trouble == FWD_FINE) {
-        return source->link == &fwd->main;
+    if (source->is_held || source->link != link) {
+        return false;
     }
-    return source->link == &fwd->trial && source->flight_count < source->flights_max &&
-           fwd_is_due(fwd, source->retry_us);
+    return source->trouble == FWD_FINE ||
+           (source->flight_count < source->flights_max && fwd_is_due(fwd, source->retry_us));
 }
 
 static bool can_send(struct forwarder *fwd, struct fwd_source *source)
@@ -256,65 +307,82 @@ static void rate_charge(struct forwarder *fwd, uint32_t bytes)
     }
 }
 
-/* True if a record has been at this site before. Each forwarder on its way has added an origin. */
-static bool has_own_origin(const struct forwarder *fwd, const struct sti_record *record)
+/* Give a copy of a flight to the producer of a source. @return NULL if it does not take it */
+static struct fwd_flight *flight_send(struct forwarder *fwd, struct fwd_source *source,
+                                      const struct fwd_flight *model,
+                                      const struct sti_record *record, const char *origin)
 {
-    size_t site_len = strlen(fwd->conf->site);
-    const uint8_t *at = record->headers, *value;
-    const char *name;
-    uint32_t name_len;
-    int64_t value_len;
+    struct fwd_producer *producer = source->link->producer;
+    struct fwd_flight *flight = memcpy(sti_xcalloc(1, sizeof *flight), model, sizeof *flight);
 
-    while (record->header_count > 0 &&
-           sti_record_header_next(&at, record->headers + record->headers_len, &name, &name_len,
-                                  &value, &value_len) == STI_OK) {
-        bool is_origin =
-            name_len == strlen(FWD_ORIGIN_HEADER) && memcmp(name, FWD_ORIGIN_HEADER, name_len) == 0;
-        if (is_origin && value_len > (int64_t)site_len && value[site_len] == '/' &&
-            memcmp(value, fwd->conf->site, site_len) == 0) {
-            return true;
-        }
+    struct fwd_refusal refusal = fwd_producer_send(fwd, producer, flight, record, origin);
+    if (refusal.cause == FWD_CAUSE_NONE) {
+        return flight;
     }
-    return false;
+
+    if (flight->slot >= 0 || atomic_load(&flight->route->partition_count) == 0) {
+        source->is_paused = true;
+        fwd_fail(fwd, producer);
+        fwd_sources_refused(fwd, flight, refusal, 0);
+    }
+    free(flight);
+    return NULL;
+}
+
+/* The number of partitions of a source's topic at the centre; 0 while that is being found out. */
+static int32_t partition_count_of(struct forwarder *fwd, struct fwd_source *source)
+{
+    if (source->route == NULL) {
+        source->route = fwd_route_get(source->link->producer, source->target);
+    }
+    if (source->route == NULL) {
+        fwd_fail(fwd, source->link->producer);
+        block(fwd, source, invalid_name);
+        return 0;
+    }
+
+    struct fwd_route *route = source->route;
+    if (atomic_load(&route->partition_count) == 0 && !route->is_probing) {
+        (void)flight_send(fwd, source, &(struct fwd_flight){.route = route, .slot = -1},
+                          &(struct sti_record){0}, "");
+    }
+    return atomic_load(&route->partition_count);
 }
 
 /* Send a record of a source that can send. @return false if it must wait */
 static bool record_send(struct forwarder *fwd, struct fwd_source *source,
                         const struct sti_record *record, int32_t epoch)
 {
-    struct fwd_producer *producer = source->link->producer;
-    char origin[ORIGIN_SIZE];
+    const struct fwd_mark mark = {record->offset, epoch};
+    char origin[FWD_ORIGIN_SIZE];
 
-    if (source->route == NULL) {
-        source->route = fwd_route_get(producer, source->target);
-    }
-    if (source->route == NULL) {
-        fwd_fail(fwd, producer);
-        fwd_source_refused(fwd, source, RD_KAFKA_RESP_ERR_TOPIC_EXCEPTION, record->offset, 1);
+    int32_t count = partition_count_of(fwd, source);
+    if (count == 0) {
         return false;
     }
 
-    int32_t slot = fwd_route_slot(source->route, record, source->spread);
+    const struct fwd_span *span =
+        fwd_origin_span(&fwd->origins, source->origin, mark, source->first_end, count);
+    if (span == NULL) {
+        source->is_held = true;
+        return false;
+    }
+
+    int32_t slot = fwd_route_slot(source->route, record, source->spread, span->partition_count);
     if (!fwd_route_is_open(source->route, slot, fwd->now_us)) {
         source->awaited_slot = slot;
         return false;
     }
 
-    struct fwd_flight *flight = sti_xcalloc(1, sizeof *flight);
-    *flight = (struct fwd_flight){.source = source,
-                                  .route = source->route,
-                                  .offset = record->offset,
-                                  .previous = source->taken,
-                                  .spread = source->spread,
-                                  .slot = slot};
-    (void)snprintf(origin, sizeof origin, "%s/%s/%" PRId32 "/%" PRId32 "/%" PRId64, fwd->conf->site,
-                   source->topic, source->index, epoch, record->offset);
-
-    rd_kafka_resp_err_t code = fwd_producer_send(fwd, producer, flight, record, origin);
-    if (code != RD_KAFKA_RESP_ERR_NO_ERROR) {
-        free(flight);
-        fwd_fail(fwd, producer);
-        fwd_source_refused(fwd, source, code, record->offset, 0);
+    const struct fwd_flight model = {.source = source,
+                                     .route = source->route,
+                                     .offset = record->offset,
+                                     .previous = source->taken,
+                                     .timestamp = record->timestamp,
+                                     .slot = slot};
+    fwd_origin_format(&fwd->origins, source->origin, span, mark, origin);
+    struct fwd_flight *flight = flight_send(fwd, source, &model, record, origin);
+    if (flight == NULL) {
         return false;
     }
 
@@ -324,6 +392,54 @@ static bool record_send(struct forwarder *fwd, struct fwd_source *source,
     return true;
 }
 
+/* Prepare a source for a record. @return false while its state is being read or stored */
+static bool source_prepare(struct forwarder *fwd, struct fwd_source *source, int64_t offset)
+{
+    /* The lag counts from the commit, so this is the end of the log or a later offset. */
+    if (source->first_end < 0) {
+        int64_t lag = fwd->gateway->lag(source->partition);
+        source->first_end = lag > 0 ? offset + lag : -1;
+    }
+    if (source->owes_commit || !fwd_origin_load(&fwd->origins, source->origin)) {
+        return false;
+    }
+
+    if (source->first_commit > 0 && source->first_commit == source->origin->spans.refused_end) {
+        single_out(fwd, source, FWD_SKIPPING);
+    }
+    source->first_commit = 0;
+    return true;
+}
+
+/* An offset after a record that its log has reached. */
+static int64_t log_end_of(struct forwarder *fwd, const struct fwd_source *source, int64_t offset)
+{
+    struct sti_gateway_assignment assignment = {.struct_size = sizeof assignment};
+
+    fwd->gateway->describe_partition(source->partition, &assignment);
+    return MAX(assignment.committed + fwd->gateway->lag(source->partition), offset + 1);
+}
+
+/* @return false if the record must wait */
+static bool record_forward(struct forwarder *fwd, struct fwd_source *source,
+                           struct sti_record record, int32_t epoch)
+{
+    void *copies[2] = {NULL, NULL};
+
+    source->schemas.error.code = STI_OK;
+    source->is_held = !source_prepare(fwd, source, record.offset);
+    if (!source->is_held && fwd_may_have_schema(&record)) {
+        const struct fwd_mark log_end = {log_end_of(fwd, source, record.offset), epoch};
+        source->is_held =
+            !fwd_schemas_translate(&fwd->schemas, &source->schemas, &record, log_end, copies);
+    }
+
+    bool is_sent = can_send(fwd, source) && record_send(fwd, source, &record, epoch);
+    free(copies[0]);
+    free(copies[1]);
+    return is_sent;
+}
+
 bool fwd_source_offered(void *user, void *state, const struct sti_record *record,
                         int32_t leader_epoch)
 {
@@ -331,8 +447,9 @@ bool fwd_source_offered(void *user, void *state, const struct sti_record *record
     struct fwd_source *source = state;
 
     source->awaited_slot = -1;
-    if (!has_own_origin(fwd, record) &&
-        (!can_send(fwd, source) || !record_send(fwd, source, record, leader_epoch))) {
+    if (fwd_origins_has_own(&fwd->origins, record)) {
+        fwd_report_loop(fwd, source, record->offset);
+    } else if (!record_forward(fwd, source, *record, leader_epoch)) {
         source->is_paused = true;
         return false;
     }
@@ -346,6 +463,42 @@ bool fwd_source_offered(void *user, void *state, const struct sti_record *record
     return true;
 }
 
+/* Remove a flight that will not be sent again. */
+static void flight_settle(struct forwarder *fwd, struct fwd_source *source,
+                          struct fwd_flight *flight)
+{
+    bool was_first = flight == TAILQ_FIRST(&source->flights);
+    TAILQ_REMOVE(&source->flights, flight, in_source);
+    source->flight_count--;
+
+    /* Partitions of the centre acknowledge in any order, so commit only up to the oldest flight. */
+    if (was_first && !source->owes_commit) {
+        const struct fwd_flight *oldest = TAILQ_FIRST(&source->flights);
+        struct fwd_mark mark = oldest == NULL ? source->taken : oldest->previous;
+        fwd->gateway->commit(source->partition, mark.offset, mark.epoch);
+    }
+}
+
+bool fwd_source_skips(struct forwarder *fwd, struct fwd_flight *flight, struct fwd_refusal refusal)
+{
+    struct fwd_source *source = flight->source;
+    if (source == NULL || source->trouble != FWD_SKIPPING || refusal.cause != FWD_CAUSE_RECORD) {
+        return false;
+    }
+
+    if (source->skipped_count++ == 0) {
+        source->skipped_first = flight->offset;
+    }
+    source->refused_offset = flight->offset;
+    sti_metric_add(fwd->metrics.skipped, 1);
+    flight_settle(fwd, source, flight);
+
+    if (flight->offset + 1 >= source->first_end) {
+        trouble_set(fwd, source, FWD_FINE);
+    }
+    return true;
+}
+
 void fwd_source_acknowledged(struct forwarder *fwd, struct fwd_flight *flight)
 {
     struct fwd_source *source = flight->source;
@@ -353,16 +506,13 @@ void fwd_source_acknowledged(struct forwarder *fwd, struct fwd_flight *flight)
         return;
     }
 
-    bool was_first = flight == TAILQ_FIRST(&source->flights);
-    TAILQ_REMOVE(&source->flights, flight, in_source);
-    source->flight_count--;
-
-    /* Partitions of the centre acknowledge in any order, so commit only up to the oldest flight. */
-    if (was_first) {
-        const struct fwd_flight *oldest = TAILQ_FIRST(&source->flights);
-        struct fwd_mark mark = oldest == NULL ? source->taken : oldest->previous;
-        fwd->gateway->commit(source->partition, mark.offset, mark.epoch);
+    /* A commit right after a refused record means that an operator has skipped it. So if the centre
+     * takes that record after all, the commit waits until the refusal is forgotten. */
+    if (flight->offset + 1 == source->origin->spans.refused_end) {
+        fwd_origin_set_refused(&fwd->origins, source->origin, 0);
+        source->owes_commit = source->flight_count == 1;
     }
+    flight_settle(fwd, source, flight);
 
     /* An acknowledgement from a producer that has failed says nothing about the suspects. */
     if (source->trouble != FWD_FINE && !source->is_judged && --source->suspect_count == 0) {
@@ -400,6 +550,32 @@ bool fwd_sources_need(struct forwarder *fwd, const struct fwd_link *link)
         }
     }
     return false;
+}
+
+void fwd_sources_close(struct forwarder *fwd)
+{
+    struct fwd_source *source;
+
+    TAILQ_FOREACH (source, &fwd->sources, node) {
+        fwd_origin_close(&fwd->origins, source->origin,
+                         log_end_of(fwd, source, source->taken.offset));
+    }
+}
+
+void fwd_sources_release(struct forwarder *fwd)
+{
+    struct fwd_source *source;
+
+    TAILQ_FOREACH (source, &fwd->sources, node) {
+        if (source->owes_commit && fwd_origin_is_stored(&fwd->origins, source->origin)) {
+            source->owes_commit = false;
+            fwd->gateway->commit(source->partition, source->taken.offset, source->taken.epoch);
+        }
+        if (source->is_held) {
+            source->is_held = source->is_paused = false;
+            fwd->gateway->resume_partition(source->partition);
+        }
+    }
 }
 
 void fwd_sources_resume(struct forwarder *fwd)

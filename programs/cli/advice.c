@@ -164,11 +164,20 @@ const struct advice advice[] = {
     {"forwarder_away", true, "The records wait on this site's disk until retention deletes them.",
      "Check the link, and the options `to` and `properties`. The forwarder keeps trying."},
     {"forwarder_record_refused", true, "The later records of this partition wait.",
-     "Change the topic's limits at the centre; the forwarder keeps trying. Or give up the record "
-     "with the command above."},
+     "Change the topic's limits at the centre; the forwarder keeps trying. Or give up the refused "
+     "records with the command above."},
     {"forwarder_topic_refused", true, "The records for this topic wait.",
      "Check the topic and the rights at the centre, and the option `target`. The forwarder keeps "
      "trying."},
+    {"forwarder_topic_missing", true,
+     "If the name is misspelled, retention deletes records that were never forwarded.",
+     "Correct the name and run `streamit reload`, or create the topic. `streamit topic list` shows "
+     "the topics."},
+    {"forwarder_schema_waits", true, "The later records of this partition wait.",
+     "Check the forwarder's options `registry` and `registry_credentials`, and the subject at the "
+     "centre. See \"Schemas\" in docs/guides/remote-site.md."},
+    {"forwarder_origins_failed", true, "The centre needs these origins to drop duplicates.",
+     "Remove the cause, such as a full disk or a deny rule. The forwarder keeps trying."},
     {"forwarder_records_lost", true, "The centre does not get these records.",
      "The log event forwarder_records_lost has their offsets. This is shown for a day, or until a "
      "restart."},
@@ -208,10 +217,6 @@ const struct advice advice[] = {
      "names the client.",
      "Correct the name in the client, set broker.auto_create_topics = true, or run `streamit "
      "topic create T --partitions 1`."},
-    {"forwarder_topic_missing", false,
-     "Nothing is wrong if the topic is not in use yet: it is forwarded as soon as it exists.",
-     "If the name is misspelled, correct it and run `streamit reload`. `streamit topic list` shows "
-     "the topics."},
     {"records_failed", false,
      "They have used up their deliveries, and wait until their topic deletes them. A partition "
      "with 100,000 of them delivers no new records.",

@@ -477,7 +477,7 @@ tests:
         exp_alerts:
           - exp_labels: { forwarder: f, instance: s, severity: warning }
             exp_annotations:
-              summary: The centre of s refuses a record or the topic of 2 partitions
+              summary: s does not forward 2 partitions or topics
               runbook_url: /user/OPERATIONS.md#streamitforwarderstopped
       - { alertname: StreamItForwarderStopped, eval_time: 35m, exp_alerts: [] }
 

@@ -63,6 +63,9 @@ streamit_fuzzer(schema_formats LINK schema_registry_json INCLUDE "${PROJECT_SOUR
 streamit_fuzzer(filter LINK cli_expression)
 streamit_fuzzer(config LINK streamit_kernel)
 streamit_fuzzer(properties SOURCES "${PROJECT_SOURCE_DIR}/plugins/forwarder_kafka/property_line.c" LINK streamit_batch INCLUDE "${PROJECT_SOURCE_DIR}")
+if(NOT forwarder_kafka IN_LIST STREAMIT_LEFT_OUT)
+  streamit_fuzzer(forwarder LINK forwarder_kafka_code INCLUDE "${PROJECT_SOURCE_DIR}")
+endif()
 streamit_fuzzer(offset_header SOURCES "${PROJECT_SOURCE_DIR}/broker/requests/offset_header.c" LINK streamit_batch INCLUDE "${PROJECT_SOURCE_DIR}")
 streamit_fuzzer(mqtt LINK mqtt_linked SOURCES
   "${PROJECT_SOURCE_DIR}/programs/conformance/protocol/memory_listener.c" INCLUDE "${PROJECT_SOURCE_DIR}")

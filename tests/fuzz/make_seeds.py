@@ -237,6 +237,10 @@ def config():
         b"\x0a\x01g\x12\x26\x0a\x21errors.deadletterqueue.topic.name\x12\x01d\x1a\x01o\x22\x01p",
     )
     seed("group_settings", "consumers", b"ag9s\nbg1m\nag")
+    seed("forwarder", "spans", b'{"refused_end":8,"spans":[[1,0,6,"0123456789abcdef0123"],[1,9,0,""]]}')
+    seed("forwarder", "origin", b"\x1estreamit-origin\x2ashop/t/0.01234567/0/0")
+    linked = b'{"subject":"t-value","version":1,"id":1,"schema":"a","references":[{"subject":"r","version":2}]}'
+    seed("forwarder", "schemas", linked + b'\n{"subject":"r","version":2,"id":2,"schema":"b"}\n{"deletedId":3}')
     seed("properties", "line", b" sasl.password = a=b#c\n")
     seed("properties", "comment", b"# a=b\n")
     with open(harness.CONFIG, "rb") as file:

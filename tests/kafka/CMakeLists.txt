@@ -18,6 +18,10 @@ streamit_test(kafka_mirror_faults LABELS integration kafka COMMAND test_mirror.p
 # No label `threads`: ThreadSanitizer does not know the C11 threads of Debian's librdkafka.
 streamit_test(kafka_forwarder_records LABELS integration kafka COMMAND test_forwarder.py Records Options.test_wrong_options_are_refused)
 streamit_test(kafka_forwarder_faults LABELS integration kafka COMMAND test_forwarder.py Sources Restarts)
+streamit_test(kafka_forwarder_origins LABELS integration kafka COMMAND test_forwarder_origins.py Origins)
+streamit_test(kafka_forwarder_schemas LABELS integration kafka COMMAND test_forwarder_schemas.py Schemas)
+streamit_test(kafka_forwarder_refusals LABELS integration kafka COMMAND test_forwarder_refusals.py StreamIt)
+streamit_test(kafka_forwarder_stalls LABELS integration kafka full COMMAND test_forwarder_refusals.py Stalls)
 streamit_test(kafka_forwarder_links LABELS integration kafka full TIMEOUT 1800 COMMAND test_forwarder.py Options Cluster Links)
 streamit_test(kafka_site_guide LABELS integration kafka release COMMAND test_sites.py Guide Demo)
 streamit_test(kafka_sites_short LABELS integration kafka COMMAND test_sites.py Short)
@@ -28,6 +32,7 @@ streamit_test(kafka_suite_runner LABELS kafka COMMAND suite/test_runner.py)
 # These download Kafka's jars and other clients.
 streamit_scripts(kafka rack_clients queue_clients refusals LABELS integration kafka extra TIMEOUT 3600)
 streamit_test(kafka_sites_to_kafka LABELS integration kafka extra TIMEOUT 3600 COMMAND test_sites.py Kafka)
+streamit_test(kafka_forwarder_to_kafka LABELS integration kafka extra TIMEOUT 3600 COMMAND test_forwarder_refusals.py Kafka NewLibrary KafkaNewLibrary)
 streamit_scripts(kafka tables LABELS kafka extra)
 streamit_scripts(kafka oracle java_clients streams applications exactly_once tools mirror_maker moving connect librdkafka libraries oauth recipes rsyslog validators
   LABELS integration kafka extra TIMEOUT 3600)

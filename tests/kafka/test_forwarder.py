@@ -77,7 +77,7 @@ class Records(ForwarderCase):
 
     @staticmethod
     def all_headers(record):
-        origin = [("streamit-origin", "/".join(map(str, record.origin)).encode())] if record.origin else []
+        origin = [("streamit-origin", "/".join(map(str, record.origin[:5])).encode())] if record.origin else []
         return record.headers + origin
 
 
@@ -116,21 +116,22 @@ class Sources(ForwarderCase):
         self.assertNotIn("_schemas", described)
         self.assertEqual(read(self.centre.kafka, "_schemas"), [])
 
-    def test_a_name_that_matches_no_topic_is_advice(self):
+    def test_a_name_that_matches_no_topic_is_a_problem(self):
         def advice():
             findings = self.cli(self.site, "doctor", "--json", status=None).json["findings"]
             return [(row["severity"], row["what"]) for row in findings if row["name"].startswith("forwarder_")]
 
         self.start_centre()
         self.start_site(topics=r"sales|ordres|sensors\..*")
-        expected = [("warning", "in the option topics of forwarder_kafka, ordres matches no topic yet")]
+        expected = [("problem", "in the option topics of forwarder_kafka, ordres matches no topic yet")]
         harness.until(lambda: f"it is named: {advice()}", lambda: advice() == expected)
-        self.assertEqual(conditions(self.site), {})
+        self.assertIn("forwarder_topic_missing", conditions(self.site))
+        self.assertEqual(self.site.metric("streamit_forwarder_missing_topics"), 1)
 
         self.create(self.site, "ordres", 1)
-        harness.until("the advice is gone", lambda: not advice())
+        harness.until("the problem is gone", lambda: not advice())
         (event,) = self.site.events("forwarder_topic_missing")
-        self.assertRegex(f"{event['level']} {event['topics']}", "^info .*ordres$")
+        self.assertRegex(f"{event['level']} {event['topics']}", "^warn .*ordres$")
 
     def test_a_missing_topic_is_named_and_stops_no_other(self):
         self.start_centre(partitions=0)
@@ -208,16 +209,14 @@ class Sources(ForwarderCase):
         self.visible(self.site, "a forwarder's centre is away")
 
         self.cli(self.site, "topic", "delete-records", "sales", "--partition", 0, "--before", 60)
-        self.wait_condition("forwarder_records_lost", "deleted (59|60) records")
+        self.wait_condition("forwarder_records_lost", "deleted 60 records")
         self.visible(self.site, "records were deleted before they were forwarded")
         report = self.cli(self.site, "doctor", status=None).out
         self.assertTrue("is away since" in report and "before they were forwarded" in report, report)
 
-        # The first record was in flight. It has arrived, or is counted.
         self.link.target = self.centre.kafka
         self.wait_forwarded()
-        lost = int(self.site.metric("streamit_forwarder_lost_records_total"))
-        self.assert_in_order(self.read_centre(), [*range(60 - lost), *range(60, 100)])
+        self.assert_in_order(self.read_centre(), range(60, 100))
         self.site.wait_log("forwarder_back")
 
 
@@ -234,6 +233,10 @@ class Options(ForwarderCase):
             ({"topics": "sales|s[0-9"}, "a [ without"),
             ({"topics": "sales|_schemas"}, "_schemas, which is never forwarded"),
             ({"target": "{partition}"}, "target: "),
+            ({"registry": "centre:8081"}, "registry: expected one URL"),
+            ({"registry": "https://user:secret@centre"}, "belong in registry_credentials"),
+            ({"registry_credentials": "user:secret"}, "and a URL in registry"),
+            ({"registry": "https://centre", "registry_ca_file": "/missing"}, "expected a readable file"),
             ({"properties": "transactional.id=secret"}, "transactional.id is not allowed"),
             ({"properties": "# fast\nacks = 1"}, "acks is not allowed"),
             ({"properties": "message.timeout.ms=1"}, "message.timeout.ms is not allowed"),

@@ -13,7 +13,7 @@ from uplink import Uplink
 GROUP = "streamit.forwarder.forwarder_kafka"
 NO_AUTO_CREATION = "broker.auto_create_topics=false"
 
-Origin = collections.namedtuple("Origin", "site topic partition epoch offset")
+Origin = collections.namedtuple("Origin", "site topic partition epoch offset span")
 Record = collections.namedtuple("Record", "partition key value headers timestamp origin")
 
 
@@ -58,8 +58,9 @@ def _record_of(message):
 
     origin = None
     if headers and headers[-1][0] == "streamit-origin":
-        site, topic, *numbers = headers.pop()[1].decode().split("/")
-        origin = Origin(site, topic, *map(int, numbers))
+        site, topic, source, epoch, offset = headers.pop()[1].decode().split("/")
+        partition, _, span = source.partition(".")
+        origin = Origin(site, topic, int(partition), int(epoch), int(offset), span)
     return Record(message.partition(), message.key(), message.value(), headers, message.timestamp()[1], origin)
 
 
@@ -91,11 +92,15 @@ def read(servers, topic, **config):
 
 
 def without_duplicates(records):
-    """The first record of each origin, as a consumer at the centre would keep them."""
-    firsts = {}
+    """The records that the consumer of docs/guides/remote-site.md keeps."""
+    highest, kept = {}, []
     for record in records:
-        firsts.setdefault(record.origin, record)
-    return list(firsts.values())
+        site, topic, partition, *place, span = record.origin
+        source = record.partition, site, topic, partition, span
+        if place > highest.get(source, []):
+            highest[source] = place
+            kept.append(record)
+    return kept
 
 
 def conditions(node):
@@ -117,9 +122,9 @@ class ForwarderCase(harness.TestCase):
         if partitions:
             self.create(self.centre, "sales", partitions, *settings)
 
-    def configure(self, **options):
+    def configure(self, plugins="", **options):
         """Write the site's configuration file. Returns its path."""
-        return harness.with_plugins(self.folder, plugin(**{"to": self.link.address, **options}))
+        return harness.with_plugins(self.folder, plugins + plugin(**{"to": self.link.address, **options}))
 
     def start_site(self, *settings, partitions=2, **options):
         self.site = self.node("site", config=self.configure(**options)).start()

@@ -37,13 +37,14 @@ static void source_fill(struct fwd_source *source, struct fwd_flight flights[FLI
 static void test_acknowledgements_in_every_order(void **state)
 {
     const struct sti_gateway gateway = {.commit = commit};
-    const struct fwd_conf conf = {.site = "shop", .target = "{topic}"};
-    struct forwarder fwd = {.gateway = &gateway, .conf = &conf};
+    struct forwarder fwd = {.gateway = &gateway};
     struct fwd_flight flights[FLIGHTS];
 
     (void)state;
-    TAILQ_INIT(&fwd.sources);
-    struct fwd_source *source = fwd_source_assigned(&fwd, NULL, "sales", 0);
+    struct fwd_source *source = sti_xcalloc(1, sizeof *source);
+    struct fwd_origin origin = {0};
+    source->origin = &origin;
+    TAILQ_INIT(&source->flights);
 
     for (int order = 0; order < ORDERS; order++) {
         int waiting[FLIGHTS] = {0, 1, 2, 3};
@@ -64,7 +65,7 @@ static void test_acknowledgements_in_every_order(void **state)
         }
     }
 
-    fwd_sources_free(&fwd);
+    free(source);
 }
 
 int main(void)

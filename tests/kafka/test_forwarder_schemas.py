@@ -1,0 +1,77 @@
+#!/usr/bin/env tests/python
+"""A forwarded record has the same schema at the centre as at its site, or it waits."""
+
+import harness
+import registry_case
+from forwarder_case import ForwarderCase, produce
+from registry_case import Api, record
+from schema_registry import framed
+
+ROOM = record("Room", number="int")
+READING = record("Reading", room="Room", celsius="int")
+UNRELATED = record("Order", total="string")
+
+
+class Schemas(ForwarderCase):
+    def setUp(self):
+        super().setUp()
+        self.start_centre(partitions=0, config=harness.with_plugins(self.folder, registry_case.instances()))
+        self.create(self.centre, "shop.sales", 1)
+        self.url = "http://" + self.centre._address("registry_http")
+        self.at_centre = self.enterContext(Api(self.centre))
+
+    def configure(self, **options):
+        return super().configure(registry_case.instances(), target="{site}.{topic}", **options)
+
+    def reload(self, **options):
+        self.configure(**options)
+        self.cli(self.site, "reload")
+
+    def test_records_wait_until_the_centre_has_their_schemas(self):
+        self.start_site(partitions=1)
+        with Api(self.site) as api:
+            api.register("rooms%2Fa", ROOM)
+            references = [{"name": "Room", "subject": "rooms/a", "version": 1}]
+            value_id = api.register("sales-value", READING, references=references)
+            key_id = api.register("sales-key", '"string"')
+
+        self.at_centre.register("rooms%2Fa", record("Room", "an earlier version", number="int"))
+        self.at_centre.register("shop.sales-value", UNRELATED)
+
+        # A number in a key, and bytes with an unknown ID, only look like records with schemas.
+        plain = {"key": framed(value_id, b"abc"), "value": framed(77)}
+        produce(self.site.kafka, "sales", [plain, {"key": framed(key_id), "value": framed(value_id)}])
+        self.wait_condition("forwarder_schema_waits", "sales-0 .* option registry")
+        self.site.wait_log("forwarder_stopped")
+
+        self.reload(registry=self.url)
+        self.wait_condition("forwarder_schema_waits", "subject shop.sales-value at the centre: HTTP 409")
+        self.at_centre.ok("PUT", "/config/shop.sales-value", {"compatibility": "NONE"})
+        self.wait_forwarded()
+        self.wait_healthy()
+
+        key, value = (self.at_centre.get(f"/subjects/shop.sales-{field}/versions/latest") for field in ("key", "value"))
+        self.assertEqual((key["schema"], value["references"]), ('"string"', [{**references[0], "version": 2}]))
+        self.assertIn("celsius", value["schema"])
+        self.assertEqual(
+            [(each.key, each.value) for each in self.read_centre("shop.sales")],
+            [tuple(plain.values()), (framed(key["id"]), framed(value["id"]))],
+        )
+
+    def test_ids_that_the_centre_shares_stay(self):
+        self.start_site(partitions=1, registry="same")
+        with Api(self.site) as api:
+            value = framed(api.register("sales-value", ROOM))
+        produce(self.site.kafka, "sales", [{"value": value}])
+        self.wait_acknowledged(1)
+
+        self.cli(self.site, "topic", "release", "_schemas")
+        self.cli(self.site, "topic", "alter", "_schemas", "--config", "append.mode=mirror")
+        self.reload()
+        produce(self.site.kafka, "sales", [{"value": value}])
+        self.wait_acknowledged(2)
+        self.assertEqual([each.value for each in self.read_centre("shop.sales")], [value] * 2)
+
+
+if __name__ == "__main__":
+    harness.main()
