@@ -18,8 +18,7 @@
  *
  * Caveats. A retry can store records twice. A record that fails does not stop later ones. A
  * subscription skips records that are deleted before it reads them. Nothing about a client is
- * stored: to continue later, subscribe from an offset. Until the upgrade of a cluster from 0.4 is
- * finalized, partitions that other nodes lead give STI_E_UNSUPPORTED.
+ * stored: to continue later, subscribe from an offset.
  *
  * State in a topic. A plugin keeps state in the cluster as a compacted topic, which each node reads:
  *
@@ -202,6 +201,14 @@ struct sti_gateway_subscription {
  * STI_PLUGIN_TOPIC_PREFIX. A topic that the client may not read is left out, without an error and
  * without an entry in the audit log. If a later rule allows it, it is read from `from`. */
 #define STI_SUBSCRIBE_PATTERN 0x2u
+
+/* Since 1.2. What `describe_partition` returns. The caller sets `struct_size`. */
+struct sti_gateway_assignment {
+    uint32_t struct_size;
+    uint32_t reserved;
+    int64_t committed;    /* the offset after the last commit, or where the group begins */
+    uint8_t topic_id[16]; /* a topic that is created again has another one */
+};
 
 /* What happens to a client. `user` is the argument of `open`, and a `tag` is that of `publish` or
  * `subscribe`. Pointers are borrowed for the call, and are never NULL. No callback may block. All
@@ -439,6 +446,11 @@ struct sti_gateway {
      * subscription could read it; 0 if there is none. Compaction does not count. So after a sync
      * of a subscription from the start, 0 means that the plugin has seen its whole state. */
     int64_t (*skipped_to)(struct sti_gateway_client *client, uint64_t tag, int32_t partition);
+    /* Describe a partition that a group has assigned. It may be called from `assigned` on. */
+    void (*describe_partition)(const struct sti_gateway_partition *partition,
+                               struct sti_gateway_assignment *out);
+    /* True if this node knows the topic, and it has append.mode=mirror. Otherwise as `has_topic`. */
+    bool (*is_mirrored)(void *self, const char *topic);
 };
 
 /* The vtable of a binding of this interface. */
