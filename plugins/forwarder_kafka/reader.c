@@ -38,6 +38,7 @@ static void on_unsubscribed(void *user, uint64_t tag, int status, const struct s
     (void)tag, (void)status;
 
     reader->is_subscribed = false;
+    reader->wanted = reader->asked + 1; /* so that it subscribes again */
     reader->error = *err;
 }
 

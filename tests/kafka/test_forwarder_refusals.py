@@ -57,7 +57,7 @@ class StreamIt(ForwarderCase):
         skipped = [(event["first"], event["last"]) for event in self.site.events("forwarder_records_skipped")]
         self.assertEqual(skipped, [(21, 22), (41, 89)])
         self.assertFalse(
-            [event for event in self.site.events("forwarder_stopped") if "topic sales" in event["message"]]
+            [event for event in self.site.events("forwarder_stopped") if "refuses topic" in event["message"]]
         )
 
 
