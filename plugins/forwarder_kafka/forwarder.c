@@ -84,6 +84,9 @@ static void link_stall(struct forwarder *fwd, struct fwd_link *link)
 
     /* If the centre was there, only some partitions may be stuck. The next producers show which. */
     bool had_contact = fwd_producer_had_contact(link->producer);
+    if (link->is_single && !had_contact && fwd->away_us == 0) {
+        fwd->away_us = fwd->now_us;
+    }
     if (had_contact || link->is_single) {
         fwd_sources_stalled(fwd, link, fwd->now_us);
     }

@@ -88,6 +88,15 @@ const struct advice advice[] = {
     {"mqtt_retained", true, "Retained MQTT messages are refused, or subscribers get old ones.",
      "Fix what the detail names, such as the partition or a rule that denies the plugin. The "
      "condition ends with the next request that succeeds."},
+    {"mqtt_sessions", true,
+     "New subscriptions of persistent sessions are refused, and clients may get messages again.",
+     "Fix what the detail names, such as the partition, the disk or a rule that denies the "
+     "plugin."},
+    {"mqtt_reader", true, "MQTT subscribers wait for these records, and new filters are refused.",
+     "Fix what the detail names, such as a rule that denies the plugin. The node keeps trying."},
+    {"mqtt_records_lost", true, "These clients have missed any messages among those records.",
+     "Raise the retention of the topic. The log event mqtt_records_lost names each client. This is "
+     "shown for a day, or until a restart."},
     {"plugin_not_stopped", true, "The old instance keeps its memory, threads and files.",
      "Restart the node when that suits you, and tell the author of the plugin."},
     {"restart_needed", true, "The node does not run as its configuration says.",
@@ -217,6 +226,11 @@ const struct advice advice[] = {
      "names the client.",
      "Correct the name in the client, set broker.auto_create_topics = true, or run `streamit "
      "topic create T --partitions 1`."},
+    {"mqtt_sessions_waiting", false,
+     "Their messages wait in the topics, until retention deletes them or the sessions expire.",
+     "Nothing, if these clients are meant to be offline. A connection with the same user and "
+     "client "
+     "ID and a clean start ends a session."},
     {"records_failed", false,
      "They have used up their deliveries, and wait until their topic deletes them. A partition "
      "with 100,000 of them delivers no new records.",
