@@ -115,8 +115,12 @@ class Appliance(Client):
 
     def serve(self):
         device = self.connect(self.client_id, **self.options)
-        assert device.present, f"{self}: {self.place} has no session"
-        if self.rng.random() < 0.3:  # most firmware subscribes after each CONNACK
+        if not device.present:
+            # A node that cannot read the sessions yet still accepts a device. A lost session shows as a gap.
+            if device.subscribe(*self.filters) != [1, 1]:
+                device.leave()
+                return False
+        elif self.rng.random() < 0.3:  # most firmware subscribes after each CONNACK
             assert device.subscribe(*self.filters) == [1, 1], f"{self}: {self.place} has refused a stored filter"
 
         for _ in range(self.rng.randrange(60)):
