@@ -91,7 +91,7 @@ FOLDER_ORDER = {
         "gateway",
         "queues",
     ],
-    "lib": ["base", "limits", "datadir", "tls", "net", "http2", "peer", "metadata_log", "console", "objects", "https"],
+    "lib": ["base", "limits", "datadir", "tls", "net", "http2", "peer", "metadata_log", "objects", "https"],
 }
 
 # Members of a shared struct whose fields only one folder may use. Each row has the folder that is searched, the member,
@@ -126,6 +126,7 @@ EXCEPTIONS = {
     "bench/planner.c": {"broker"},  # it measures the planner alone
     "bench/storage.c": {"tests"},  # it measures an engine alone, on the host of the tests
     "programs/mirror/source.c": {"plugins/*"},  # it reads librdkafka's properties as the forwarder does
+    "tests/fuzz/fuzz_console.c": {"plugins/*"},  # it calls the queries without HTTP
     "tests/fuzz/fuzz_properties.c": {"plugins/*"},  # it calls the parser of a line directly
     "tests/fuzz/fuzz_http_listener.c": {"plugins/*"},  # it calls the checks of origin and host directly
     "tests/fuzz/fuzz_http_records.c": {"plugins/*"},  # it also calls the JSON scanner directly

@@ -2,13 +2,16 @@ if(metrics_prom IN_LIST STREAMIT_LEFT_OUT)
   return()
 endif()
 
-set(console_dir "${PROJECT_SOURCE_DIR}/lib/console")
+set(console_dir "${CMAKE_CURRENT_SOURCE_DIR}/console/page")
 file(GLOB console_files CONFIGURE_DEPENDS "${console_dir}/*.html" "${console_dir}/*.css" "${console_dir}/*.js")
 set_source_files_properties(pages.c PROPERTIES COMPILE_DEFINITIONS "PROM_CONSOLE_DIR=\"${console_dir}\""
   OBJECT_DEPENDS "${console_files}")
 streamit_plugin(metrics_prom plugin.c server.c console_http.c renderer.c
   pages.c exposition.c process.c text.c
-  LINK lib_httpd lib_console m)
+  console/console.c console/logins.c console/session.c console/peers.c console/cluster.c console/groups.c
+  console/transactions.c console/records.c console/history.c console/users.c console/clients.c console/schemas.c
+  console/actions.c console/produce.c console/settings.c
+  LINK lib_httpd lib_base streamit_batch PkgConfig::JANSSON m)
 
 foreach(name pages server console actions)
   streamit_unit_test(test_metrics_prom_${name} tests/test_${name}.c tests/fake_host.c tests/promtext.c

@@ -8,7 +8,7 @@
 
 #include <microhttpd.h>
 
-#include "lib/console/console.h"
+#include "console/console.h"
 #include "lib/httpd/head.h"
 #include "lib/limits/resource_pool.h"
 

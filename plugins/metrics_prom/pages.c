@@ -6,8 +6,8 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "console/console.h"
 #include "exposition.h"
-#include "lib/console/console.h"
 #include "streamit/metrics.h"
 
 static const char type_text[] = "text/plain; charset=utf-8";

@@ -4,9 +4,9 @@
 #include <microhttpd.h>
 #include <stdlib.h>
 
+#include "console/console.h"
 #include "exposition.h"
 #include "lib/base/xalloc.h"
-#include "lib/console/console.h"
 #include "lib/tls/options.h"
 #include "server.h"
 #include "streamit/metrics.h"

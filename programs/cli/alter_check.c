@@ -2,7 +2,7 @@
  *
  * These changes do: a retention that is shorter, begins to apply or counts from timestamps alone,
  * compaction of a topic that has records without a key, and the end of tiering.
- * lib/console/losses.js has the same rules.
+ * The console's losses.js has the same rules.
  *
  * Every count is an upper bound. Retention deletes only whole segments, a record can be younger
  * than its timestamp, and offsets also count markers. What is not known counts as lost.

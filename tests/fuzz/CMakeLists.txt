@@ -102,5 +102,7 @@ if(TARGET metadata_raft AND TARGET replication_isr)
 
   streamit_fuzzer(kafka_handlers LINK fuzz_node)
   streamit_fuzzer(queues LINK fuzz_node)
-  streamit_fuzzer(console LINK fuzz_node lib_console)
+  if(TARGET metrics_prom_code)
+    streamit_fuzzer(console LINK fuzz_node metrics_prom_code)
+  endif()
 endif()

@@ -7,8 +7,8 @@
 #include <string.h>
 
 #include "lib/base/xalloc.h"
-#include "lib/console/console.h"
 #include "node/node.h"
+#include "plugins/metrics_prom/console/console.h"
 
 enum { CALLER_LOCAL = 1, CALLER_FOREIGN = 2, CALLER_ADMIN = 4, CALLER_GONE = 8, CALLER_ACTS = 16 };
 enum { QUERIES_MAX = 4, END_MS = 60000 };

@@ -36,8 +36,8 @@ OPERATOR_FILES = (
     "docs/guides/*.md",
     "docs/reference/*.md",
     "etc/reference.cfg",
-    "lib/console/*.c",
-    "lib/console/*.js",
+    "plugins/metrics_prom/console/*.c",
+    "plugins/metrics_prom/console/page/*.js",
 )
 INTERNAL = """
 ## Internal, may change

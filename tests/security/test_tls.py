@@ -499,7 +499,7 @@ class Http(GnuTls, Revoking, Port, TlsCase):
     def test_a_slow_reader_gets_everything(self):
         wire = self.ask_much(self.start("plugins.metrics_prom.timeout_ms=60000"))
         time.sleep(0.5)  # the reader is slow
-        script = harness.read(os.path.join(harness.ROOT, "lib", "console", "console.js"))
+        script = harness.read(os.path.join(harness.ROOT, "plugins/metrics_prom/console/page/console.js"))
         with wire.socket.makefile("rb") as stream:
             self.assertEqual(stream.read().count(script), 600)
 

@@ -16,8 +16,8 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "console/console.h"
 #include "fake_host.h"
-#include "lib/console/console.h"
 #include "server.h"
 #include "streamit/broker.h"
 #include "test_host.h"

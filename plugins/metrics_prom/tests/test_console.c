@@ -13,8 +13,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "console/internal.h"
 #include "console_http.h"
-#include "lib/console/internal.h"
 #include "streamit/broker.h"
 #include "test_host.h"
 

@@ -52,8 +52,8 @@
  * Lifecycle. The broker may start after the plugin that uses the console. So the console looks it
  * up when the node is ready, and console_drain ends every query before any plugin stops.
  */
-#ifndef STREAMIT_LIB_CONSOLE_CONSOLE_H
-#define STREAMIT_LIB_CONSOLE_CONSOLE_H
+#ifndef METRICS_PROM_CONSOLE_CONSOLE_H
+#define METRICS_PROM_CONSOLE_CONSOLE_H
 
 #include <jansson.h>
 
@@ -132,4 +132,4 @@ json_t *console_text(const char *text);
  * @return the text, which the caller frees; NULL without a value, or if memory has run out */
 char *console_dump(json_t *value);
 
-#endif /* STREAMIT_LIB_CONSOLE_CONSOLE_H */
+#endif /* METRICS_PROM_CONSOLE_CONSOLE_H */

@@ -1,6 +1,6 @@
 /* internal.h -- what the files of the console share. */
-#ifndef STREAMIT_LIB_CONSOLE_INTERNAL_H
-#define STREAMIT_LIB_CONSOLE_INTERNAL_H
+#ifndef METRICS_PROM_CONSOLE_INTERNAL_H
+#define METRICS_PROM_CONSOLE_INTERNAL_H
 
 #include <pthread.h>
 #include <string.h>
@@ -182,4 +182,4 @@ void console_user_delete(struct console_query *q);
 void console_rules_change(struct console_query *q);
 void console_quota_set(struct console_query *q);
 
-#endif /* STREAMIT_LIB_CONSOLE_INTERNAL_H */
+#endif /* METRICS_PROM_CONSOLE_INTERNAL_H */
