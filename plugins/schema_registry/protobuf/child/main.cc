@@ -7,14 +7,7 @@
  * A descriptor is printed as text, and that text is parsed like any other. So both forms get their
  * identity in the same way, and the text that the registry serves is known to be valid.
  */
-#include <fcntl.h>
 #include <google/protobuf/stubs/strutil.h>
-#include <linux/audit.h>
-#include <linux/filter.h>
-#include <linux/seccomp.h>
-#include <sys/prctl.h>
-#include <sys/resource.h>
-#include <sys/syscall.h>
 #include <unistd.h>
 
 #include <algorithm>
@@ -25,76 +18,18 @@
 
 #include "../child_limits.h"
 #include "child.h"
+#include "lib/base/confine.h"
 
 namespace
 {
 
 /* ---- limits --------------------------------------------------------------------------------- */
 
-/* Lower a limit. One that is already lower stays. */
-void limit_set(int resource, rlim_t soft, rlim_t hard)
+void limits_set()
 {
-    rlimit limit = {};
-    (void)getrlimit(resource, &limit);
-
-    limit = {std::min(soft, limit.rlim_max), std::min(hard, limit.rlim_max)};
-    if (setrlimit(resource, &limit) != 0) {
-        _exit(EXIT_FAILURE);
-    }
-}
-
-/* Let all system calls fail, except those for memory and for the open socket. This is a second
- * defense, so the program also runs where seccomp is not available, as in an emulator. */
-void system_calls_restrict()
-{
-#if defined(__x86_64__) || defined(__aarch64__)
-#ifdef __x86_64__
-    const uint32_t architecture = AUDIT_ARCH_X86_64;
-#else
-    const uint32_t architecture = AUDIT_ARCH_AARCH64;
-#endif
-    std::vector<sock_filter> filter = {
-        BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(seccomp_data, arch)),
-        BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, architecture, 1, 0),
-        BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_KILL_PROCESS),
-        BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(seccomp_data, nr))};
-
-    for (int call : {SYS_read, SYS_write, SYS_brk, SYS_mmap, SYS_mremap, SYS_munmap, SYS_futex,
-                     SYS_exit_group}) {
-        filter.push_back(BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, static_cast<uint32_t>(call), 0, 1));
-        filter.push_back(BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW));
-    }
-    filter.push_back(BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ERRNO | EPERM));
-
-    sock_fprog program = {static_cast<unsigned short>(filter.size()), filter.data()};
-    (void)prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0);
-    (void)prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &program);
-#endif
-}
-
-void confine()
-{
-    /* If the node has died before this call, the input ends, and so does the program. */
-    (void)prctl(PR_SET_PDEATHSIG, SIGKILL);
-
-    /* If the machine or the container runs out of memory, the kernel shall not choose the node. */
-    int fd = open("/proc/self/oom_score_adj", O_WRONLY);
-    if (fd >= 0) {
-        [[maybe_unused]] ssize_t written = write(fd, "1000", 4);
-        (void)close(fd);
-    }
-
-    /* A client must not be able to fill the disk with core dumps. */
-    (void)prctl(PR_SET_DUMPABLE, 0);
-
-    const rlim_t memory_bytes = rlim_t{SR_PB_MEMORY_MIB_MAX} << 20;
-    limit_set(RLIMIT_AS, memory_bytes, memory_bytes);
-    limit_set(RLIMIT_CPU, SR_PB_CPU_S_MAX, SR_PB_CPU_S_MAX + 1);
-    limit_set(RLIMIT_NOFILE, 0, 0);
     (void)alarm(SR_PB_WALL_S_MAX);
     std::set_new_handler([] { _exit(SR_PB_EXIT_NO_MEMORY); });
-
-    system_calls_restrict();
+    confine(uint64_t{SR_PB_MEMORY_MIB_MAX} << 20, SR_PB_CPU_S_MAX);
 }
 
 /* ---- conversion ----------------------------------------------------------------------------- */
@@ -237,7 +172,7 @@ int main(int argc, char **)
         return EXIT_SUCCESS;
     }
 
-    confine();
+    limits_set();
     pb::SetLogHandler(nullptr);
 
     sr::pb::Request request;
