@@ -11,6 +11,7 @@ endfunction()
 
 add_subdirectory(base)
 add_subdirectory(limits)
+add_subdirectory(serde)
 add_subdirectory(datadir)
 add_subdirectory(tls)
 add_subdirectory(net)

@@ -91,7 +91,20 @@ FOLDER_ORDER = {
         "gateway",
         "queues",
     ],
-    "lib": ["base", "limits", "datadir", "tls", "net", "http2", "peer", "metadata_log", "console", "objects", "https"],
+    "lib": [
+        "base",
+        "limits",
+        "serde",
+        "datadir",
+        "tls",
+        "net",
+        "http2",
+        "peer",
+        "metadata_log",
+        "console",
+        "objects",
+        "https",
+    ],
 }
 
 # Members of a shared struct whose fields only one folder may use. Each row has the folder that is searched, the member,
@@ -141,7 +154,7 @@ LIBRARIES = [
     ),
     (re.compile(r"^grpc/"), ("plugins/*", "client", "bench", "tests")),  # bench: a bare server, as a limit
     (re.compile(r"^microhttpd\.h"), ("lib", "plugins/*", "programs/mirror", "bench")),
-    (re.compile(r"^avro\.h"), ("programs/cli",)),
+    (re.compile(r"^avro\.h"), ("lib",)),
     (re.compile(r"^cjose/"), ("plugins/*",)),
     (re.compile(r"^curl/"), ("lib", "plugins/*", "bench")),
     (re.compile(r"^librdkafka/"), ("plugins/*", "programs/mirror", "bench", "tests")),

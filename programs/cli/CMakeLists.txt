@@ -4,12 +4,8 @@ add_executable(streamit main.c args.c bundle.c call.c profile.c credentials.c he
   cmd_schemas.c discovery.c cmd_delete.c names.c selection.c group_shift.c alter_check.c ask.c cmd_dev.c dev_nodes.c dev_ports.c dev_setup.c)
 target_compile_definitions(streamit PRIVATE STREAMIT_VERSION="${PROJECT_VERSION}" STREAMIT_LIBDIR="${CMAKE_INSTALL_LIBDIR}"
   STREAMIT_TEMPLATES="${CMAKE_INSTALL_DATADIR}/streamit/template")
-target_link_libraries(streamit PRIVATE streamit_flags lib_base streamit_engine streamit_client streamit_proto streamit_kernel PkgConfig::JANSSON
+target_link_libraries(streamit PRIVATE streamit_flags lib_base lib_serde streamit_engine streamit_client streamit_proto streamit_kernel PkgConfig::JANSSON
   Threads::Threads)
-# The filter language, which its test and its fuzzer link too.
-add_library(cli_expression STATIC expression_parse.c expression_match.c json_text.c)
-target_link_libraries(cli_expression PUBLIC streamit_flags lib_base streamit_batch PkgConfig::JANSSON)
-target_link_libraries(streamit PRIVATE cli_expression)
 add_custom_command(TARGET streamit POST_BUILD
   COMMAND ${CMAKE_COMMAND} -E create_symlink bin/streamit "${CMAKE_BINARY_DIR}/streamit_cli")
 install(TARGETS streamit RUNTIME DESTINATION "${CMAKE_INSTALL_BINDIR}")
@@ -47,8 +43,6 @@ install(FILES completions/streamit.fish DESTINATION "${CMAKE_INSTALL_DATADIR}/fi
 
 streamit_unit_test(test_cli_parallel tests/test_parallel.c parallel.c LINK streamit_client Threads::Threads)
 streamit_unit_test(test_cli_call tests/test_call.c call.c LINK streamit_client streamit_proto PkgConfig::JANSSON)
-streamit_unit_test(test_expression tests/test_expression.c LINK cli_expression)
-target_compile_definitions(test_expression PRIVATE EXAMPLES="${PROJECT_SOURCE_DIR}/tests/lib/filter_examples.txt")
 streamit_unit_test(test_histogram tests/test_histogram.c histogram.c)
 streamit_unit_test(test_lines tests/test_lines.c lines.c)
 streamit_unit_test(test_input tests/test_input.c input.c lines.c LINK streamit_client PkgConfig::JANSSON)

@@ -3,8 +3,8 @@
 
 #include <stdlib.h>
 
-#include "expression.h"
 #include "lib/base/xalloc.h"
+#include "lib/serde/expression.h"
 
 struct cli_filter {
     struct expression *trees; /* one for each --filter, linked by `next` */

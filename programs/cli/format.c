@@ -6,10 +6,10 @@
 
 #include "cli.h"
 #include "decoder.h"
-#include "json_text.h"
 #include "lib/base/buffer.h"
 #include "lib/base/escape.h"
 #include "lib/base/xalloc.h"
+#include "lib/serde/json_text.h"
 
 enum format_kind { FORMAT_VALUE, FORMAT_JSON, FORMAT_PATTERN };
 

@@ -7,7 +7,7 @@
 #include <string.h>
 
 #include "fuzz.h"
-#include "programs/cli/registry/decoding.h"
+#include "lib/serde/decoding.h"
 #include "streamit/base64.h"
 
 static void check(struct decoding *dec)

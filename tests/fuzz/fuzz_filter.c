@@ -3,8 +3,8 @@
 #include <string.h>
 
 #include "fuzz.h"
-#include "programs/cli/expression.h"
-#include "programs/cli/json_text.h"
+#include "lib/serde/expression.h"
+#include "lib/serde/json_text.h"
 
 static void part_load(void *arg, enum expression_subject subject, struct expression_part *out)
 {

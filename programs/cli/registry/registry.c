@@ -8,9 +8,9 @@
 
 #include <search.h>
 
-#include "decoding.h"
 #include "lib/base/xalloc.h"
-#include "protobuf.h"
+#include "lib/serde/decoding.h"
+#include "lib/serde/protobuf/protobuf.h"
 #include "rest.h"
 
 enum {

@@ -2,7 +2,7 @@
 #ifndef STREAMIT_CLI_PROTOBUF_H
 #define STREAMIT_CLI_PROTOBUF_H
 
-#include "decoding.h"
+#include "lib/serde/decoding.h"
 
 /* The years 1 to 9999, and 10,000 years. */
 #define TIMESTAMP_S_MIN (-62135596800LL)

@@ -9,8 +9,8 @@
 #include <cmocka.h>
 
 #include "lib/base/xalloc.h"
-#include "programs/cli/expression.h"
-#include "programs/cli/json_text.h"
+#include "lib/serde/expression.h"
+#include "lib/serde/json_text.h"
 
 /* The record that the next examples are about. */
 struct example_record {

@@ -4,7 +4,7 @@
 
 #include <avro.h>
 
-#include "decoding.h"
+#include "lib/serde/decoding.h"
 
 /* libavro drops logical types and defaults, so each type is paired with its JSON. */
 struct type {

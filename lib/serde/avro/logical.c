@@ -6,7 +6,7 @@
 #include <string.h>
 #include <time.h>
 
-#include "encoding.h"
+#include "lib/serde/encoding.h"
 #include "streamit/base64.h"
 
 enum { DAY_S = 86400, DECIMAL_BYTES_MAX = 64, DECIMAL_DIGITS_MAX = 160, UUID_LEN = 36 };

@@ -9,7 +9,7 @@
 #include <string.h>
 
 #include "avro_types.h"
-#include "encoding.h"
+#include "lib/serde/encoding.h"
 #include "streamit/text.h"
 
 enum { STEPS_MAX = 4 << 20, ENCODED_BYTES_MAX = 8 << 20, NAMES_PER_STEP = 16, BYTES_PER_STEP = 64 };

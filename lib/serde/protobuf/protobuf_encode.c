@@ -14,8 +14,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "encoding.h"
 #include "lib/base/xalloc.h"
+#include "lib/serde/encoding.h"
 #include "protobuf.h"
 #include "streamit/base64.h"
 
