@@ -1,8 +1,9 @@
-streamit_library(serde expression_parse.c expression_match.c json_text.c LINK lib_base streamit_batch PkgConfig::JANSSON)
+streamit_library(serde expression_parse.c expression_match.c filter.c id.c instant.c json_out.c json_text.c jtree.c line.c
+  number.c reader.c LINK lib_base streamit_batch PkgConfig::JANSSON)
 
 # The formats that need a schema. Each folder adds its own sources.
 if(NOT streamit-registry IN_LIST STREAMIT_LEFT_OUT)
-  streamit_library(serde_codecs decoding.c encoding.c LINK lib_serde)
+  streamit_library(serde_codecs decoding.c encoding.c schema.c LINK lib_serde)
   add_subdirectory(avro)
   add_subdirectory(protobuf)
 endif()

@@ -1,17 +1,16 @@
 /* decoding.c -- the bounded output of all decoders, and the decoder for JSON. */
 #include "decoding.h"
 
-#include <float.h>
 #include <math.h>
 #include <stdarg.h>
+#include <stdio.h>
 #include <string.h>
 #include <sys/param.h>
 
-#include "streamit/base64.h"
+#include "number.h"
 
 enum {
     INPUT_BYTES_MAX = 8 << 20,
-    JSON_BYTES_MAX = 2 << 20, /* jansson needs up to 80 bytes of memory for each byte */
     OUTPUT_BYTES_BASE = 16 << 10,
     OUTPUT_GROWTH_MAX = 256,
     OUTPUT_BYTES_MAX = 64 << 20
@@ -25,11 +24,6 @@ struct decoding decoding_begin(const uint8_t *data, size_t len, struct buffer *o
 
     size_t out_max = MIN(OUTPUT_BYTES_BASE + len * OUTPUT_GROWTH_MAX, (size_t)OUTPUT_BYTES_MAX);
     return (struct decoding){.in = cursor_of_bytes(data, len), .out = out, .out_max = out_max};
-}
-
-bool decoding_ok(const struct decoding *dec)
-{
-    return dec->reason == NULL && !dec->in.failed;
 }
 
 void decoding_fail(struct decoding *dec, const char *reason)
@@ -50,24 +44,30 @@ const char *decoding_end(struct decoding *dec)
     return dec->in.left > 0 ? "there are bytes after the end of the data" : NULL;
 }
 
-static void put(struct decoding *dec, const void *data, size_t len)
+static void fail_size(struct decoding *dec)
 {
-    if (len > dec->out_max - dec->out->len) {
-        decoding_fail(dec, "the JSON would exceed 256 times the size of the data, or 64 MiB");
-    }
-    if (!decoding_ok(dec)) {
-        return;
-    }
-
-    buffer_put(dec->out, data, len);
-    if (dec->out->failed) {
-        decoding_fail(dec, "out of memory");
-    }
+    decoding_fail(dec, "the JSON would exceed 256 times the size of the data, or 64 MiB");
 }
 
-void decoding_put(struct decoding *dec, const char *text)
+bool decoding_grow(struct decoding *dec, size_t len)
 {
-    put(dec, text, strlen(text));
+    if (len > dec->out_max - dec->out->len) {
+        fail_size(dec);
+    } else if (decoding_ok(dec) && json_reserve(dec->out, len + 1) == NULL) {
+        decoding_fail(dec, "out of memory");
+    }
+    return decoding_ok(dec);
+}
+
+/* Check the limits after a write that has not done so itself. */
+static void written_check(struct decoding *dec)
+{
+    if (dec->out->len > dec->out_max) {
+        dec->out->len = dec->out_max;
+        fail_size(dec);
+    } else if (dec->out->failed) {
+        decoding_fail(dec, "out of memory");
+    }
 }
 
 void decoding_printf(struct decoding *dec, const char *format, ...)
@@ -83,7 +83,14 @@ void decoding_printf(struct decoding *dec, const char *format, ...)
 
 void decoding_put_integer(struct decoding *dec, int64_t value)
 {
-    decoding_printf(dec, "%lld", (long long)value);
+    json_put_integer(dec->out, value);
+    written_check(dec);
+}
+
+void decoding_put_unsigned(struct decoding *dec, uint64_t value)
+{
+    char text[NUMBER_TEXT_MAX];
+    decoding_put_bytes(dec, text, number_write_uint64(text, value));
 }
 
 void decoding_put_real(struct decoding *dec, uint64_t bits, bool is_float)
@@ -100,86 +107,39 @@ void decoding_put_real(struct decoding *dec, uint64_t bits, bool is_float)
         return;
     }
 
-    /* Use no more digits than are needed to read the same number back. */
-    char text[DBL_MAX_10_EXP + 32];
-    for (int digits = is_float ? FLT_DIG : DBL_DIG; digits <= DBL_DECIMAL_DIG; digits++) {
-        (void)snprintf(text, sizeof text, "%.*g", digits, value);
-        double parsed = is_float ? (double)strtof(text, NULL) : strtod(text, NULL);
-        if (parsed == value) {
-            break;
-        }
-    }
-
-    /* Readers take -0 for an integer, and lose its sign. */
-    decoding_put(dec, strcmp(text, "-0") == 0 ? "-0.0" : text);
-}
-
-static int on_dump(const char *text, size_t len, void *dec)
-{
-    put(dec, text, len);
-    return 0;
+    char text[NUMBER_TEXT_MAX];
+    decoding_put_bytes(dec, text, number_write_real(text, value, is_float));
 }
 
 void decoding_put_string(struct decoding *dec, const void *text, size_t len)
 {
-    json_t *string = json_stringn(len > 0 ? text : "", len);
-
-    if (string == NULL || json_dump_callback(string, on_dump, dec, JSON_ENCODE_ANY) != 0) {
+    if (decoding_ok(dec) && !json_put_string(dec->out, text, len)) {
         decoding_fail(dec, "a string is not UTF-8");
     }
-    json_decref(string);
+    written_check(dec);
 }
 
 void decoding_put_base64(struct decoding *dec, const uint8_t *data, size_t len)
 {
-    enum { PIECE = 3 * 64 }; /* a multiple of 3 needs no padding */
-    char text[STI_BASE64_LEN(PIECE)];
-
-    decoding_put(dec, "\"");
-    for (size_t pos = 0; pos < len; pos += PIECE) {
-        put(dec, text, sti_base64_encode(text, data + pos, MIN(len - pos, (size_t)PIECE), true));
+    if (decoding_ok(dec)) {
+        json_put_base64(dec->out, data, len);
     }
-    decoding_put(dec, "\"");
-}
-
-static bool is_json(const char *text, size_t len)
-{
-    /* jansson overlooks a zero byte that follows a number or a word. */
-    if (len == 0 || memchr(text, 0, len) != NULL) {
-        return false;
-    }
-
-    size_t flags = JSON_DECODE_ANY | JSON_ALLOW_NUL | JSON_DECODE_INT_AS_REAL;
-    json_t *document = json_loadb(text, len, flags, NULL);
-    bool valid = document != NULL;
-    json_decref(document);
-    return valid;
+    written_check(dec);
 }
 
 void decode_json(struct decoding *dec)
 {
     size_t len = dec->in.left;
     const char *text = (const char *)cursor_get_bytes(&dec->in, len);
-    if (len > JSON_BYTES_MAX) {
-        decoding_fail(dec, "the JSON is larger than 2 MiB");
-        return;
-    }
-    if (!is_json(text, len)) {
-        decoding_fail(dec, "the data is not valid JSON");
-        return;
-    }
+    struct jtree tree = {0};
 
-    bool in_string = false;
-    size_t start = 0;
-    for (size_t pos = 0; pos < len; pos++) {
-        if (text[pos] == '\\') {
-            pos++;
-        } else if (text[pos] == '"') {
-            in_string = !in_string;
-        } else if (!in_string && text[pos] <= ' ') {
-            put(dec, text + start, pos - start);
-            start = pos + 1;
-        }
+    if (len > DECODING_JSON_BYTES_MAX) {
+        decoding_fail(dec, "the JSON is larger than 2 MiB");
+    } else if (jtree_parse(&tree, text, len, JTREE_LENIENT) == NULL) {
+        decoding_fail(dec, "the data is not valid JSON");
+    } else {
+        json_put_compact(dec->out, text, len);
+        written_check(dec);
     }
-    put(dec, text + start, len - start);
+    jtree_fini(&tree);
 }

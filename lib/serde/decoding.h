@@ -2,33 +2,38 @@
  *
  * Records and schemas are untrusted. Every decoded value writes at least one byte, and the output
  * has a limit that follows from the size of the input. So that limit bounds time and memory.
- * One thread at a time may use these functions, because libavro has global state.
  */
-#ifndef STREAMIT_CLI_DECODING_H
-#define STREAMIT_CLI_DECODING_H
+#ifndef STREAMIT_LIB_SERDE_DECODING_H
+#define STREAMIT_LIB_SERDE_DECODING_H
 
 #include <jansson.h>
 
-#include "lib/base/buffer.h"
+#include "json_out.h"
+#include "jtree.h"
 #include "lib/base/cursor.h"
 #include "streamit/status.h"
 
-enum { DECODING_DEPTH_MAX = 200 };
+enum { DECODING_DEPTH_MAX = 200, DECODING_JSON_BYTES_MAX = 2 << 20 };
 
 /* The decoding of one key or value. */
 struct decoding {
     struct cursor in;
     struct buffer *out;
     size_t out_max;     /* bytes */
-    const char *reason; /* of the first failure, or NULL; later writes are ignored */
+    const char *reason; /* of the first failure, or NULL; the output is then of no use */
 };
 
 /* Begin to decode borrowed bytes into the empty buffer `out`. */
 struct decoding decoding_begin(const uint8_t *data, size_t len, struct buffer *out);
 /* @return NULL if all input was decoded; otherwise the reason, a constant */
 const char *decoding_end(struct decoding *dec);
+
 /* True until a read or a write has failed. */
-bool decoding_ok(const struct decoding *dec);
+static inline bool decoding_ok(const struct decoding *dec)
+{
+    return dec->reason == NULL && !dec->in.failed;
+}
+
 /* Fail with a constant reason. An earlier failure takes precedence. */
 void decoding_fail(struct decoding *dec, const char *reason);
 
@@ -50,9 +55,34 @@ static inline int64_t decoding_get_long(struct decoding *dec)
     return decoding_unzigzag(cursor_get_uvarint(&dec->in));
 }
 
+/* Fail because `len` more bytes are too many, or else make room for them. Private.
+ * @return false after a failure */
+bool decoding_grow(struct decoding *dec, size_t len);
+
 /* Write text that is JSON already. */
-void decoding_put(struct decoding *dec, const char *text);
+static inline void decoding_put_bytes(struct decoding *dec, const void *data, size_t len)
+{
+    struct buffer *out = dec->out;
+    bool fits = len < out->capacity - out->len && len <= dec->out_max - out->len;
+
+    if (fits || decoding_grow(dec, len)) {
+        memcpy(out->data + out->len, data, len);
+        out->len += len;
+    }
+}
+
+static inline void decoding_put(struct decoding *dec, const char *text)
+{
+    decoding_put_bytes(dec, text, strlen(text));
+}
+
+static inline void decoding_put_char(struct decoding *dec, char c)
+{
+    decoding_put_bytes(dec, &c, 1);
+}
+
 void decoding_put_integer(struct decoding *dec, int64_t value);
+void decoding_put_unsigned(struct decoding *dec, uint64_t value);
 /* Like decoding_put, for fewer than 80 bytes. */
 STI_PRINTF(2, 3) void decoding_printf(struct decoding *dec, const char *format, ...);
 /* Write the float or double that has these bits. NaN and the infinities become strings. */
@@ -121,4 +151,4 @@ bool logical_parse_timestamp(const json_t *value, int64_t *seconds, int64_t *nan
  * @return false if the value does not fit the type */
 bool logical_parse_bytes(const json_t *type, const json_t *value, size_t size, struct buffer *out);
 
-#endif /* STREAMIT_CLI_DECODING_H */
+#endif /* STREAMIT_LIB_SERDE_DECODING_H */

@@ -1,9 +1,10 @@
 /* encoding.h -- what the encoders for Avro and Protobuf share: errors that name a field,
  * and scalars. */
-#ifndef STREAMIT_CLI_ENCODING_H
-#define STREAMIT_CLI_ENCODING_H
+#ifndef STREAMIT_LIB_SERDE_ENCODING_H
+#define STREAMIT_LIB_SERDE_ENCODING_H
 
 #include "decoding.h"
+#include "number.h"
 
 /* Where an encoder is in a JSON value. */
 struct encoding_path {
@@ -30,4 +31,11 @@ static inline uint64_t encoding_zigzag(int64_t value)
  * @return false, with nothing written, if the value does not fit */
 bool encoding_put_real(struct buffer *out, bool is_float, const json_t *value);
 
-#endif /* STREAMIT_CLI_ENCODING_H */
+/* Like encoding_refuse, for a value that does not fit the type `expected`. */
+int encoding_misfit(const struct encoding_path *path, const struct jnode *value,
+                    const char *expected, bool is_base64);
+/* Append a number, "NaN", "Infinity" or "-Infinity" in IEEE 754, little-endian.
+ * @return false, with nothing written, if the value does not fit; see number_to_real */
+bool encoding_real(struct buffer *out, bool is_float, const struct jnode *value);
+
+#endif /* STREAMIT_LIB_SERDE_ENCODING_H */

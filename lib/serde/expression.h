@@ -7,16 +7,16 @@
  *                 | name { "." name }
  *     operator    "=" | "!=" | "~" | "<" | "<=" | ">" | ">="
  *
- * docs/guides/reading-records.md says what these mean. lib/console/filter.js implements the same
- * language, and tests/lib/filter_examples.txt tests both. Nothing here prints, or uses the network.
+ * docs/guides/reading-records.md says what these mean. tests/lib/filter_examples.txt has examples.
  */
-#ifndef STREAMIT_CLI_EXPRESSION_H
-#define STREAMIT_CLI_EXPRESSION_H
+#ifndef STREAMIT_LIB_SERDE_EXPRESSION_H
+#define STREAMIT_LIB_SERDE_EXPRESSION_H
 
-#include <jansson.h>
 #include <stdatomic.h>
 
-#include "lib/base/buffer.h"
+#include "instant.h"
+#include "jtree.h"
+#include "number.h"
 #include "streamit/record_batch.h"
 
 enum {
@@ -48,14 +48,25 @@ struct expression {
 
     /* Of a comparison. */
     enum expression_subject subject;
-    char *path;   /* of a field, or the name of a header; empty: the whole key or value */
-    char *given;  /* what follows the operator */
-    json_t *json; /* `given`, if it is valid JSON */
-    atomic_bool saw_json, saw_field; /* in any record that was compared */
+    char *path;  /* of a field, or the name of a header; empty: the whole key or value */
+    char *given; /* what follows the operator */
+    const struct jnode *json; /* `given`, if it is valid JSON; it is in `tree` */
+    struct jtree tree;
+    bool is_number; /* `given` is `number` */
+    struct number number;
+    struct instant time; /* `text` as a time */
+    /* In any record that was compared. `saw_order`: a field of the type that <, <=, > or >= needs. */
+    atomic_bool saw_json, saw_field, saw_order;
 
     char *text;              /* of a comparison or search, without its quotes */
     char *compact, *escaped; /* of a search: how else JSON may write `text`, or NULL */
 };
+
+/* True for <, <=, > and >=. */
+static inline bool expression_is_ordering(const struct expression *node)
+{
+    return node->kind >= EXPRESSION_LESS;
+}
 
 /* ---- expression_parse.c */
 
@@ -70,8 +81,6 @@ struct expression_mistake {
 struct expression *expression_parse(const char *text, struct expression_mistake *mistake);
 /* Free a tree, and the trees that follow it by `next`. NULL is allowed. */
 void expression_free(struct expression *tree);
-/* True for a decimal number such as 7, 007, -1.5 or 1e3, with nothing before or after it. */
-bool expression_is_number(const void *text, size_t len);
 
 /* ---- expression_match.c */
 
@@ -89,10 +98,12 @@ struct expression_part {
     /* Each of these is computed at most once, however many conditions need it. */
     bool is_loaded, is_unescaped, is_parsed;
     struct buffer unescaped;
-    json_t *json;
+    struct jtree tree;
+    const struct jnode *json;
 };
 
-/* One record that is being matched. Set the first three members, and zero the rest. */
+/* One record that is being matched. Set the first three members. The rest is zero at first, and
+ * keeps its memory for the next record. */
 struct expression_input {
     const struct sti_record *record;
     /* Get the key or the value as it is shown. It is called only if a condition needs that part. */
@@ -104,5 +115,6 @@ struct expression_input {
 /* True if the record matches `trees` and all trees that follow it by `next`. Afterwards only the
  * results of the parts are valid. @thread any, also several with the same trees */
 bool expression_matches(struct expression *trees, struct expression_input *input);
+void expression_input_fini(struct expression_input *input);
 
-#endif /* STREAMIT_CLI_EXPRESSION_H */
+#endif /* STREAMIT_LIB_SERDE_EXPRESSION_H */

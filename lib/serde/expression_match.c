@@ -6,8 +6,6 @@
  */
 #include "expression.h"
 
-#include <ctype.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -15,6 +13,11 @@
 #include "lib/base/xalloc.h"
 
 /* ---- texts and numbers ----------------------------------------------------------------------- */
+
+static uint8_t lower(uint8_t byte)
+{
+    return byte >= 'A' && byte <= 'Z' ? byte | 0x20 : byte;
+}
 
 /* It ignores the case of A to Z. strcasestr would stop at the first zero byte.
  * @param text  NULL is never contained */
@@ -27,7 +30,7 @@ static bool contains(const uint8_t *data, size_t len, const char *text)
     size_t text_len = strlen(text);
     for (size_t at = 0; at + text_len <= len; at++) {
         size_t same = 0;
-        while (same < text_len && tolower(data[at + same]) == tolower((uint8_t)text[same])) {
+        while (same < text_len && lower(data[at + same]) == lower((uint8_t)text[same])) {
             same++;
         }
         if (same == text_len) {
@@ -42,38 +45,7 @@ static bool equals(const void *data, size_t len, const char *text)
     return len == strlen(text) && memcmp(data, text, len) == 0;
 }
 
-/* Each compare_ function returns a number below, equal to or above 0, as strcmp does. */
-
-static int compare_doubles(double a, double b)
-{
-    return (a > b) - (a < b);
-}
-
-/* Compare integers of any length, digit by digit. */
-static int compare_integers(const char *a, const char *b)
-{
-    const char *a_digits = a + strspn(a, "-0"), *b_digits = b + strspn(b, "-0");
-    bool is_a_negative = *a == '-' && *a_digits != '\0';
-    bool is_b_negative = *b == '-' && *b_digits != '\0';
-    if (is_a_negative != is_b_negative) {
-        return is_a_negative ? -1 : 1;
-    }
-
-    size_t a_len = strlen(a_digits), b_len = strlen(b_digits);
-    int order = a_len == b_len ? strcmp(a_digits, b_digits) : (a_len > b_len) - (a_len < b_len);
-    return is_a_negative ? -order : order;
-}
-
-/* Two integers are not converted, because a double would round long ids. */
-static int compare_numbers(const char *a, const char *b)
-{
-    if (strpbrk(a, ".eE") == NULL && strpbrk(b, ".eE") == NULL) {
-        return compare_integers(a, b);
-    }
-    return compare_doubles(strtod(a, NULL), strtod(b, NULL));
-}
-
-/* The order of UTF-8 is that of the code points. */
+/* The order of UTF-8 is that of the code points. @return as strcmp */
 static int compare_texts(const void *data, size_t len, const char *text)
 {
     size_t text_len = strlen(text);
@@ -97,36 +69,57 @@ static bool order_matches(const struct expression *node, int order)
     }
 }
 
-/* True for <, <=, > and >=. */
-static bool is_ordering(const struct expression *node)
+/* Threads share a node, so it is written only once. */
+static void note(atomic_bool *fact)
 {
-    return node->kind >= EXPRESSION_LESS;
-}
-
-static bool is_given_number(const struct expression *node)
-{
-    return expression_is_number(node->given, strlen(node->given));
-}
-
-static bool bytes_are_in_order(const struct expression *node, const void *data, size_t len)
-{
-    if (!is_given_number(node)) {
-        return order_matches(node, compare_texts(data, len, node->text));
+    if (!atomic_load_explicit(fact, memory_order_relaxed)) {
+        *fact = true;
     }
+}
 
-    /* Headers, Avro's decimals and Protobuf's 64-bit integers are numbers in a text. */
-    if (!expression_is_number(data, len)) {
+/* Headers, Avro's decimals and Protobuf's 64-bit integers are numbers in a text. */
+static bool bytes_are_in_order(struct expression *node, const void *data, size_t len)
+{
+    struct number number;
+    struct instant time = node->time.kind != INSTANT_NONE ? instant_parse(data, len) : node->time;
+    int order;
+
+    if (node->is_number && number_parse(data, len, &number)) {
+        order = number_compare(&number, &node->number);
+    } else if (instant_is_comparable(&time, &node->time)) {
+        order = instant_compare(&time, &node->time);
+    } else if (node->given[0] == '"' && time.kind == INSTANT_NONE) {
+        order = compare_texts(data, len, node->text);
+    } else {
         return false;
     }
 
-    char *number = xcheck(strndup(data, len));
-    int order = compare_numbers(number, node->given);
-    free(number);
+    note(&node->saw_order);
     return order_matches(node, order);
 }
 
+/* True for the same decimal or time in another spelling. A text such as 007 or 12e4 is more likely
+ * to be an id than a number, and a month is not its first day. */
+static bool bytes_mean_the_same(const struct expression *node, const char *data, size_t len)
+{
+    struct number number;
+
+    if (node->is_number && node->json != NULL && number_parse(data, len, &number)) {
+        const char *first = data + number.is_negative, *end = data + len;
+        bool is_padded = first[0] == '0' && first + 1 < end && first[1] != '.';
+        bool has_exponent = memchr(data, 'e', len) != NULL || memchr(data, 'E', len) != NULL;
+        return !is_padded && !has_exponent && number_compare(&number, &node->number) == 0;
+    }
+
+    if (node->time.kind == INSTANT_NONE) {
+        return false;
+    }
+    struct instant time = instant_parse(data, len);
+    return time.kind == node->time.kind && instant_compare(&time, &node->time) == 0;
+}
+
 /* @param data  NULL: a null key, value or header */
-static bool bytes_match(const struct expression *node, const void *data, size_t len)
+static bool bytes_match(struct expression *node, const void *data, size_t len)
 {
     if (data == NULL) {
         return node->kind == EXPRESSION_EQUAL && strcmp(node->given, "null") == 0;
@@ -139,7 +132,8 @@ static bool bytes_match(const struct expression *node, const void *data, size_t 
                contains(data, len, node->escaped);
     case EXPRESSION_EQUAL:
         /* The quotes may also be part of the data. */
-        return equals(data, len, node->text) || equals(data, len, node->given);
+        return equals(data, len, node->text) || equals(data, len, node->given) ||
+               bytes_mean_the_same(node, data, len);
     default:
         return bytes_are_in_order(node, data, len);
     }
@@ -147,39 +141,41 @@ static bool bytes_match(const struct expression *node, const void *data, size_t 
 
 /* ---- fields ---------------------------------------------------------------------------------- */
 
-static bool number_matches(const struct expression *node, const json_t *number)
+static bool field_matches(struct expression *node, const struct jnode *field)
 {
-    /* The text 007 has an order, but is no JSON, so it equals no number. */
-    if (!is_given_number(node) || (node->json == NULL && !is_ordering(node))) {
-        return false;
-    }
-    if (json_is_real(number)) {
-        return order_matches(node,
-                             compare_doubles(json_real_value(number), strtod(node->given, NULL)));
-    }
-
-    char digits[24];
-    (void)snprintf(digits, sizeof digits, "%" JSON_INTEGER_FORMAT, json_integer_value(number));
-    return order_matches(node, compare_numbers(digits, node->given));
-}
-
-static bool field_matches(const struct expression *node, const json_t *field)
-{
-    if (json_is_string(field)) {
-        return bytes_match(node, json_string_value(field), json_string_length(field));
+    if (field->kind == JNODE_STRING) {
+        return bytes_match(node, field->text, field->len);
     }
 
     if (node->kind == EXPRESSION_CONTAINS) {
-        char *text = json_dumps(field, JSON_ENCODE_ANY | JSON_COMPACT | JSON_REAL_PRECISION(15));
-        bool found = text != NULL && bytes_match(node, text, strlen(text));
-        free(text);
+        struct buffer text = {0};
+        jnode_put(&text, field);
+        if (text.failed) {
+            xalloc_fail();
+        }
+
+        bool found = bytes_match(node, text.data, text.len);
+        free(text.data);
         return found;
     }
 
-    if (json_is_number(field)) {
-        return number_matches(node, field);
+    /* The text 007 has an order, but is no JSON, so it equals no number. */
+    if (node->kind == EXPRESSION_EQUAL) {
+        return jnode_equal(node->json, field);
     }
-    return node->kind == EXPRESSION_EQUAL && json_equal(field, node->json) != 0;
+    return field->kind == JNODE_NUMBER && node->is_number &&
+           bytes_are_in_order(node, field->text, field->len);
+}
+
+/* @return NULL if the array is too short */
+static const struct jnode *item_at(const struct jnode *array, size_t index)
+{
+    JNODE_EACH_ITEM (item, array) {
+        if (index-- == 0) {
+            return item;
+        }
+    }
+    return NULL;
 }
 
 /* Return what follows the first `len` bytes of a path, or NULL if they end within a name. */
@@ -192,30 +188,29 @@ static const char *path_after(const char *path, size_t len)
 }
 
 /* True if any field at `path` below `json` matches. The JSON parser has limited the depth. */
-static bool path_matches(struct expression *node, const json_t *json, const char *path)
+static bool path_matches(struct expression *node, const struct jnode *json, const char *path)
 {
     if (json == NULL) {
         return false;
     }
     if (*path == '\0') {
-        node->saw_field = true;
+        note(&node->saw_field);
         if (field_matches(node, json)) {
             return true;
         }
     }
 
-    if (json_is_array(json)) {
+    if (json->kind == JNODE_ARRAY) {
         const char *rest = path_after(path, strspn(path, "0123456789"));
         if (rest != NULL) {
-            return path_matches(node, json_array_get(json, strtoul(path, NULL, 10)), rest);
+            return path_matches(node, item_at(json, strtoul(path, NULL, 10)), rest);
         }
 
         /* The text of an array includes that of the arrays in it. Searching them again would take
          * quadratic time. */
         bool is_searched = *path == '\0' && node->kind == EXPRESSION_CONTAINS;
-        for (size_t i = 0; i < json_array_size(json); i++) {
-            const json_t *item = json_array_get(json, i);
-            if (!(is_searched && json_is_array(item)) && path_matches(node, item, path)) {
+        JNODE_EACH_ITEM (item, json) {
+            if (!(is_searched && item->kind == JNODE_ARRAY) && path_matches(node, item, path)) {
                 return true;
             }
         }
@@ -225,7 +220,7 @@ static bool path_matches(struct expression *node, const json_t *json, const char
     /* A name may contain dots, as "http.status" does. So try each dot as its end. */
     for (size_t len = strlen(path); len > 0; len--) {
         const char *rest = path_after(path, len);
-        if (rest != NULL && path_matches(node, json_object_getn(json, path, len), rest)) {
+        if (rest != NULL && path_matches(node, jnode_getn(json, path, len), rest)) {
             return true;
         }
     }
@@ -235,7 +230,7 @@ static bool path_matches(struct expression *node, const json_t *json, const char
 /* ---- records --------------------------------------------------------------------------------- */
 
 /* A name can occur several times; one match is enough. A search also looks at the names. */
-static bool header_matches(const struct expression *node, const struct sti_record *record)
+static bool header_matches(struct expression *node, const struct sti_record *record)
 {
     const uint8_t *pos = record->headers;
 
@@ -275,7 +270,7 @@ static struct expression_part *part_of(struct expression_input *input,
 }
 
 /* Compare all bytes of a key or value. */
-static bool whole_matches(const struct expression *node, struct expression_part *part)
+static bool whole_matches(struct expression *node, struct expression_part *part)
 {
     if (!part->is_unescaped) {
         (void)json_text_unescape(part->data, part->len, &part->unescaped);
@@ -285,7 +280,7 @@ static bool whole_matches(const struct expression *node, struct expression_part 
     bool found = bytes_match(node, part->data, part->len);
     if (part->unescaped.len > 0) {
         /* A text can be found in two spellings, but has only one place in the order. */
-        found = (found && !is_ordering(node)) ||
+        found = (found && !expression_is_ordering(node)) ||
                 bytes_match(node, part->unescaped.data, part->unescaped.len);
     }
 
@@ -296,7 +291,7 @@ static bool whole_matches(const struct expression *node, struct expression_part 
 static bool json_matches(struct expression *node, struct expression_part *part)
 {
     if (!part->is_parsed) {
-        part->json = json_text_parse(part->data, part->len);
+        part->json = jtree_parse(&part->tree, part->data, part->len, JTREE_LENIENT);
         part->is_parsed = true;
     }
 
@@ -304,7 +299,7 @@ static bool json_matches(struct expression *node, struct expression_part *part)
         part->is_not_json = true;
         return false;
     }
-    node->saw_json = true;
+    note(&node->saw_json);
     return path_matches(node, part->json, node->path);
 }
 
@@ -323,7 +318,7 @@ static bool comparison_matches(struct expression *node, struct expression_input 
     }
 
     /* A key with the schema "string" is shown in quotes, but should match without them. */
-    return (!is_ordering(node) && whole_matches(node, part)) || json_matches(node, part);
+    return (!expression_is_ordering(node) && whole_matches(node, part)) || json_matches(node, part);
 }
 
 static bool node_matches(struct expression *node, struct expression_input *input)
@@ -352,12 +347,24 @@ static bool node_matches(struct expression *node, struct expression_input *input
 
 bool expression_matches(struct expression *trees, struct expression_input *input)
 {
-    struct expression all = {.kind = EXPRESSION_AND, .operands = trees};
-    bool matches = node_matches(&all, input);
-
     for (size_t i = 0; i < SUBJECT_HEADER; i++) {
-        json_decref(input->parts[i].json);
-        free(input->parts[i].unescaped.data);
+        struct expression_part *part = &input->parts[i];
+        part->has_missed = part->is_not_json = false;
+        part->is_loaded = part->is_unescaped = part->is_parsed = false;
+        part->unescaped.len = 0;
     }
-    return matches;
+
+    while (trees != NULL && node_matches(trees, input)) {
+        trees = trees->next;
+    }
+    return trees == NULL;
+}
+
+void expression_input_fini(struct expression_input *input)
+{
+    for (size_t i = 0; i < SUBJECT_HEADER; i++) {
+        jtree_fini(&input->parts[i].tree);
+        free(input->parts[i].unescaped.data);
+        input->parts[i] = (struct expression_part){0};
+    }
 }

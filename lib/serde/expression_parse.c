@@ -8,12 +8,11 @@
  */
 #include "expression.h"
 
-#include <ctype.h>
 #include <stdlib.h>
 #include <string.h>
 #include <strings.h>
 
-#include "json_text.h"
+#include "json_out.h"
 #include "lib/base/xalloc.h"
 
 #define SPACES   " \t\n\v\f\r"
@@ -99,47 +98,18 @@ static bool is_keyword(const char *word, size_t len)
            (len == 3 && (strncasecmp(word, "and", len) == 0 || strncasecmp(word, "not", len) == 0));
 }
 
-/* Pass at least one digit. @return false if there is none */
-static bool digits_pass(const char **at, const char *end)
-{
-    const char *start = *at;
-    while (*at < end && isdigit((uint8_t) * *at)) {
-        ++*at;
-    }
-    return *at > start;
-}
-
-/* Pass one character of `set`. @return false if there is none */
-static bool sign_pass(const char **at, const char *end, const char *set)
-{
-    bool is_there = *at < end && is_one_of(**at, set);
-    *at += is_there;
-    return is_there;
-}
-
-bool expression_is_number(const void *text, size_t len)
-{
-    const char *at = text, *end = at + len;
-
-    (void)sign_pass(&at, end, "-");
-    if (!digits_pass(&at, end)) {
-        return false;
-    }
-    if (sign_pass(&at, end, ".") && !digits_pass(&at, end)) {
-        return false;
-    }
-    if (sign_pass(&at, end, "eE")) {
-        (void)sign_pass(&at, end, "+-");
-        return digits_pass(&at, end) && at == end;
-    }
-    return at == end;
-}
-
 /* True if a text begins with a year and a month in ISO 8601, such as 2026-12. */
 static bool is_date(const char *text)
 {
     const char *digits = "0123456789";
     return strspn(text, digits) == 4 && text[4] == '-' && strspn(text + 5, digits) == 2;
+}
+
+/* True if a text begins with a day and an hour, such as 2026-12-18T1. */
+static bool is_date_with_time(const char *text)
+{
+    return is_date(text) && strspn(text, "0123456789-") == 10 && is_one_of(text[10], "T ") &&
+           is_one_of(text[11], "0123456789");
 }
 
 /* Return the bytes of a buffer as a string, which the caller frees. */
@@ -161,17 +131,16 @@ static bool parse_quoted(struct parser *parser, struct buffer *out)
     }
 
     size_t len = (size_t)(end - parser->at) + (*end == '"');
-    json_t *json = json_loadb(parser->at, len, JSON_DECODE_ANY, NULL);
-    if (json == NULL) {
-        return fail(parser, "a complete JSON string without \\u0000");
-    }
+    struct jtree tree = {0};
+    const struct jnode *json = jtree_parse(&tree, parser->at, len, JTREE_STRICT);
+    bool is_valid = json != NULL && memchr(json->text, '\0', json->len) == NULL;
 
-    if (out != NULL) {
-        buffer_put(out, json_string_value(json), json_string_length(json));
+    if (is_valid && out != NULL) {
+        buffer_put(out, json->text, json->len);
     }
-    json_decref(json);
-    parser->at += len;
-    return true;
+    jtree_fini(&tree);
+    parser->at += is_valid ? len : 0;
+    return is_valid || fail(parser, "a complete JSON string without \\u0000");
 }
 
 /* ---- comparisons ----------------------------------------------------------------------------- */
@@ -296,14 +265,21 @@ static bool parse_text(struct parser *parser, struct expression *node, bool may_
 
     size_t len = (size_t)(parser->at - start);
     node->given = xcheck(strndup(start, len));
-    node->json = json_text_parse(start, len);
-    node->text = xstrdup(is_quoted ? json_string_value(node->json) : node->given);
+    node->json = jtree_parse(&node->tree, node->given, len, JTREE_LENIENT);
+    node->text = xcheck(is_quoted && node->json != NULL ? strndup(node->json->text, node->json->len)
+                                                        : strdup(node->given));
+    node->is_number = number_parse(node->given, len, &node->number);
+    node->time = instant_parse(node->text, strlen(node->text));
 
-    /* `total > 490 EUR` would compare texts, and silently match no number. */
-    bool orders = node->kind != EXPRESSION_EQUAL && node->kind != EXPRESSION_CONTAINS;
-    if (orders && !is_quoted && !expression_is_number(start, len) && !is_date(node->given)) {
-        parser->at = start;
-        return fail(parser, "a number, a date or a quoted text");
+    /* `total > 490 EUR` would compare texts, and silently match no number. So would a time with a
+     * mistake, or with the name of a zone. */
+    if (expression_is_ordering(node) && !node->is_number && node->time.kind == INSTANT_NONE) {
+        bool is_time = is_quoted ? is_date_with_time(node->text) : is_date(node->text);
+        if (is_time || !is_quoted) {
+            parser->at = start;
+            return fail(parser, is_time ? "a time such as 2026-12-18T10:00:00+01:00"
+                                        : "a number, a date or a quoted text");
+        }
     }
     return len > 0 || may_be_empty || fail(parser, "a text");
 }
@@ -381,13 +357,12 @@ static void spellings_add(struct expression *node)
         node->compact = string_of(&compact);
     }
 
-    json_t *string = json_string(node->text); /* NULL if it is not UTF-8 */
-    char *quoted = json_dumps(string, JSON_ENCODE_ANY);
-    if (quoted != NULL && strchr(quoted, '\\') != NULL) {
-        node->escaped = xcheck(strndup(quoted + 1, strlen(quoted) - 2));
+    struct buffer quoted = {0};
+    size_t len = strlen(node->text);
+    if (json_put_string(&quoted, node->text, len) && !quoted.failed && quoted.len > len + 2) {
+        node->escaped = xcheck(strndup((const char *)quoted.data + 1, quoted.len - 2));
     }
-    free(quoted);
-    json_decref(string);
+    free(quoted.data);
 }
 
 /* Pass a word or a quoted text that stands alone.
@@ -537,7 +512,7 @@ void expression_free(struct expression *tree)
         struct expression *next = tree->next;
 
         expression_free(tree->operands);
-        json_decref(tree->json);
+        jtree_fini(&tree->tree);
         free(tree->path);
         free(tree->given);
         free(tree->text);

@@ -96,6 +96,7 @@ bool cli_filter_matches(struct cli_filter *filter, const struct cli_decoder *dec
         }
         free(shown.parts[i].json.data);
     }
+    expression_input_fini(&input);
     return matches;
 }
 

@@ -18,7 +18,10 @@ static void part_load(void *arg, enum expression_subject subject, struct express
 static bool matches(struct expression *tree, struct sti_record *record)
 {
     struct expression_input input = {.record = record, .load = part_load, .arg = record};
-    return expression_matches(tree, &input);
+    bool verdict = expression_matches(tree, &input);
+
+    expression_input_fini(&input);
+    return verdict;
 }
 
 /* Every filter can be an operand, unless that exceeds a limit. */
@@ -48,10 +51,12 @@ static void check_unescaping(const uint8_t *data, size_t len)
         return;
     }
 
-    json_t *before = json_text_parse(data, len), *after = json_text_parse(shown.data, shown.len);
-    FUZZ_EXPECT(shown.len < len && (before == NULL || json_equal(before, after)));
-    json_decref(before);
-    json_decref(after);
+    struct jtree trees[2] = {0};
+    const struct jnode *before = jtree_parse(&trees[0], data, len, JTREE_LENIENT);
+    const struct jnode *after = jtree_parse(&trees[1], shown.data, shown.len, JTREE_LENIENT);
+    FUZZ_EXPECT(shown.len < len && (before == NULL || jnode_equal(before, after)));
+    jtree_fini(&trees[0]);
+    jtree_fini(&trees[1]);
     free(shown.data);
 }
 

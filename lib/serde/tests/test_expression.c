@@ -1,5 +1,4 @@
-/* test_expression.c -- runs the examples of tests/lib/filter_examples.txt, which explains its format.
- * tests/integration/test_console_filter.py runs the same ones in a browser. */
+/* test_expression.c -- runs the examples of tests/lib/filter_examples.txt, which explains its format. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stdio.h>
@@ -71,6 +70,7 @@ static const char *verdict_of(const char *filter, struct example_record *record,
     struct expression_input input = {.record = &headers, .load = part_load, .arg = record};
     bool matches = expression_matches(tree, &input);
 
+    expression_input_fini(&input);
     expression_free(tree);
     *position = 0;
     return matches ? "yes" : "no";

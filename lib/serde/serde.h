@@ -1,0 +1,213 @@
+/* serde.h -- shows records as JSON, filters them, and encodes JSON with a schema.
+ *
+ * The library uses no network and prints nothing. The caller supplies the schemas:
+ *
+ *     struct serde_reader reader = {.find = my_find, .arg = my_cache};
+ *     for (each record) {
+ *         serde_reader_start(&reader, record);
+ *         if (serde_reader_matches(&reader, filter, &miss)) {
+ *             serde_reader_put_json(&reader, topic, partition, &out);
+ *         }
+ *     }
+ *     serde_reader_fini(&reader);
+ *
+ * A key or value is decoded when it is first needed, and at most once. Records, schemas and filters
+ * are untrusted. Threads may share schemas and filters; a reader belongs to one thread at a time.
+ */
+#ifndef STREAMIT_LIB_SERDE_SERDE_H
+#define STREAMIT_LIB_SERDE_SERDE_H
+
+#include <jansson.h>
+
+#include "expression.h"
+#include "streamit/status.h"
+
+/* A part of a record is SUBJECT_KEY or SUBJECT_VALUE. */
+enum { SERDE_PARTS = SUBJECT_HEADER };
+
+/* ---- id.c: how a record names its schema, in Confluent's formats ---- */
+
+enum { SERDE_GUID_BYTES = 16, SERDE_ID_TEXT_SIZE = 37 };
+
+struct serde_id {
+    bool is_guid;
+    uint32_t number;                /* 0 for a GUID */
+    uint8_t guid[SERDE_GUID_BYTES]; /* all zero for a number */
+};
+
+/* A key or value that names a schema. The pointers are borrowed from the record. */
+struct serde_framed {
+    struct serde_id id;
+    bool is_in_header;
+    const uint8_t *indexes; /* what follows the id in a header: Protobuf's message indexes */
+    const uint8_t *payload; /* without the prefix */
+    size_t indexes_len, payload_len;
+};
+
+/* The headers that may name the schema of the key, and of the value. */
+extern const char *const serde_id_headers[SERDE_PARTS];
+
+/* Find the id of a part: in its header, or else in its first five bytes.
+ * @return false if it has none, or is null */
+bool serde_id_find(const struct sti_record *record, enum expression_subject part,
+                   struct serde_framed *out);
+/* @return as strcmp */
+int serde_id_compare(const struct serde_id *a, const struct serde_id *b);
+/* Write the number, or the GUID in its usual form. @return `out` */
+const char *serde_id_format(const struct serde_id *id, char out[SERDE_ID_TEXT_SIZE]);
+/* @return false unless the text is a GUID with its four dashes */
+bool serde_guid_parse(const char *text, size_t len, struct serde_id *out);
+
+/* ---- schema.c, in the target lib_serde_codecs ---- */
+
+struct serde_schema;
+
+/* What a format does. So a program can use schemas that a module has made. Private. */
+struct serde_codec {
+    const char *(*decode)(const struct serde_schema *schema, const uint8_t *data, size_t len,
+                          struct buffer *json, const char **message);
+    int (*encode)(const struct serde_schema *schema, const char *message, const struct jnode *value,
+                  struct buffer *out, struct sti_err *err);
+    void (*free)(struct serde_schema *schema);
+};
+
+/* A parsed schema, which never changes. Callers may read the last three members. */
+struct serde_schema {
+    const struct serde_codec *codec;
+    atomic_size_t refs;
+    size_t bytes;     /* about the memory that it uses; for Avro the size of its texts */
+    bool is_protobuf; /* its records begin with message indexes */
+    bool lacks_names; /* there was no Protobuf descriptor, so fields are shown by number */
+};
+
+/* Parse a schema.
+ * @param type   "AVRO", "JSON" or "PROTOBUF"
+ * @param texts  borrowed: an array of strings: all that the schema references, each after its own
+ *               references, and LAST the schema. For Protobuf each is a FileDescriptorProto in
+ *               Base64. For JSON Schema only the last is read, and the array may be empty.
+ * @param out    returned, for serde_schema_unref
+ * @return STI_OK, STI_E_INVALID_ARGUMENT @thread one at a time */
+int serde_schema_new(const char *type, const json_t *texts, struct serde_schema **out,
+                     struct sti_err *err);
+
+static inline struct serde_schema *serde_schema_ref(struct serde_schema *schema)
+{
+    atomic_fetch_add(&schema->refs, 1);
+    return schema;
+}
+
+/* NULL is allowed. */
+static inline void serde_schema_unref(struct serde_schema *schema)
+{
+    if (schema != NULL && atomic_fetch_sub(&schema->refs, 1) == 1) {
+        schema->codec->free(schema);
+    }
+}
+
+/* ---- id.c: encoding ---- */
+
+/* A key or value to encode. All members are borrowed. */
+struct serde_value {
+    struct serde_id id;
+    const char *message;      /* the full name of a Protobuf message; NULL: the first */
+    const struct jnode *json; /* from jtree_parse with JTREE_STRICT */
+};
+
+/* Append a key or value as a record stores it. Of a JSON Schema, only the `type` at its top is
+ * checked.
+ * @param header  NULL: the id is a number, and goes before the payload. Otherwise the value for
+ *                the header of serde_id_headers is appended here.
+ * @return STI_OK, STI_E_NO_MEMORY, STI_E_INVALID_ARGUMENT with the field that does not fit,
+ * STI_E_UNSUPPORTED if the schema lacks names */
+int serde_encode(const struct serde_schema *schema, const struct serde_value *value,
+                 struct buffer *out, struct buffer *header, struct sti_err *err);
+
+/* ---- reader.c ---- */
+
+enum serde_as {
+    SERDE_AUTO,  /* by its schema, if it names one */
+    SERDE_BYTES, /* unchanged */
+    SERDE_INTEGER /* signed and big-endian, as Kafka's Short, Integer and Long serializers write it */
+};
+
+/* A key or value as it is shown. */
+struct serde_part {
+    const uint8_t *data; /* one line of JSON, or else the bytes of the record; NULL: null */
+    size_t len;
+    bool is_json;
+    bool has_id; /* it names the schema `id`, whether or not that could decode it */
+    struct serde_id id;
+    const char *message; /* the Protobuf message, unless it is the first of its schema */
+    /* Why it is not decoded; otherwise the code is STI_OK. STI_E_INVALID_ARGUMENT: the bytes do not
+     * fit. An error of `find` keeps its code. */
+    struct sti_err err;
+
+    /* Private. */
+    bool is_loaded;
+    struct buffer json;
+    struct serde_schema *schema; /* the last one that was found, and its id */
+    struct serde_id schema_id;
+};
+
+/* Set the options, and zero the rest. */
+struct serde_reader {
+    /* Get a schema. The reader keeps the last one of each part until serde_reader_fini, so callers
+     * with different rights need different readers. NULL: no schemas are used.
+     * @param out  returned with a reference; NULL with STI_OK: show the bytes, without an error
+     * @return STI_OK, or an error for serde_part.err */
+    int (*find)(void *arg, const struct serde_id *id, struct serde_schema **out,
+                struct sti_err *err);
+    void *arg;
+    enum serde_as as[SERDE_PARTS];
+    bool expects_schema; /* a value without a schema id is an error */
+
+    /* Private. */
+    const struct sti_record *record;
+    struct serde_part parts[SERDE_PARTS];
+    struct buffer joined; /* the indexes of a header, and the payload */
+    struct expression_input input;
+};
+
+/* Go on to a record, which is borrowed until the next one. */
+void serde_reader_start(struct serde_reader *reader, const struct sti_record *record);
+/* Get the key or the value of that record. The result is valid until the next record. */
+const struct serde_part *serde_reader_part(struct serde_reader *reader,
+                                           enum expression_subject which);
+/* Free the memory and release the schemas. The reader keeps its options, and can be used again. */
+void serde_reader_fini(struct serde_reader *reader);
+
+/* A key or value that a filter has needed, but could not read. Callers must report it. */
+struct serde_miss {
+    const char *part;   /* "key" or "value"; NULL: nothing was missed */
+    const char *reason; /* valid until the next record */
+    bool is_undecoded;  /* it names a schema, or should; false: it is only not JSON */
+};
+
+/* True if the record matches a filter, and those that follow it by `next`. NULL matches all. */
+bool serde_reader_matches(struct serde_reader *reader, struct expression *filter,
+                          struct serde_miss *miss);
+
+/* ---- line.c ---- */
+
+/* Append the record as one JSON object, without a newline. Check `out->failed` afterwards.
+ *
+ *     {"topic", "partition", "offset", "timestamp", "key", "value", "headers": [{"name", "value"}]}
+ *
+ * A decoded key or value is JSON, and is followed by NAME_schema_id or NAME_schema_guid, and perhaps
+ * by NAME_message. Any other is a string or null, or NAME_base64 if it is not UTF-8. NAME_error says
+ * why it could not be decoded. */
+void serde_reader_put_json(struct serde_reader *reader, const char *topic, int32_t partition,
+                           struct buffer *out);
+
+/* ---- filter.c ---- */
+
+/* Parse a filter, and add it to the list `*filter`, which is NULL at first, and is freed with
+ * expression_free. A record must match all of them.
+ * @return STI_OK, or STI_E_INVALID_ARGUMENT: "expected ... at position N, found ..." */
+int serde_filter_add(struct expression **filter, const char *text, struct sti_err *err);
+/* After the last record, get a sentence for each condition that could not match, because no record
+ * had its field, or had it with a type that can be compared. */
+void serde_filter_review(const struct expression *filter,
+                         void (*visit)(void *arg, const char *warning), void *arg);
+
+#endif /* STREAMIT_LIB_SERDE_SERDE_H */
