@@ -32,6 +32,7 @@ UNSTABLE = (
     "engine.h",
     "fault.h",
     "option_row.h",
+    "schema_id.h",
     "siphash.h",
     "stateless.h",
     "text.h",

@@ -15,14 +15,14 @@ extern "C" {
 
 #define STI_SCHEMAS_ID    "streamit.schemas"
 #define STI_SCHEMAS_MAJOR 0
-#define STI_SCHEMAS_MINOR 2
+#define STI_SCHEMAS_MINOR 3
 
 /* Who asks. A registry that has the node's rights applies them as in its REST API. Frozen. */
 struct sti_schema_caller {
     const char *principal, *peer, *listener; /* as in struct sti_gateway_access */
 };
 
-/* All pointers are borrowed until `get` returns, and none is NULL. */
+/* All pointers are borrowed until `get` returns, and only `guid` may be NULL. */
 struct sti_schema_query {
     uint32_t struct_size;
     uint32_t id;
@@ -39,6 +39,7 @@ struct sti_schema_query {
     void (*visit)(void *arg, const char *json);
     void *arg;
     struct sti_schema_caller caller;
+    const uint8_t *guid; /* 16 bytes that name the schema in place of `id`; or NULL */
 };
 
 /* All pointers are borrowed until `browse` returns. Deleted versions are left out. */
