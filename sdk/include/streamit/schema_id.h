@@ -18,7 +18,7 @@
 
 enum { STI_GUID_LEN = 16, STI_GUID_TEXT_SIZE = 37 };
 
-/* What is not used is zero. */
+/* What is not used is zero. Frozen. */
 struct sti_schema_id {
     uint32_t number; /* at most INT32_MAX */
     bool has_guid;

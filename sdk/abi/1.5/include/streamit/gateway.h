@@ -18,8 +18,7 @@
  *
  * Caveats. A retry can store records twice. A record that fails does not stop later ones. A
  * subscription skips records that are deleted before it reads them. Nothing about a client is
- * stored: to continue later, subscribe from an offset. Until the upgrade of a cluster from 0.4 is
- * finalized, partitions that other nodes lead give STI_E_UNSUPPORTED.
+ * stored: to continue later, subscribe from an offset.
  *
  * State in a topic. A plugin keeps state in the cluster as a compacted topic, which each node reads:
  *
