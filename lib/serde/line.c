@@ -57,11 +57,11 @@ static void part_put(struct buffer *out, const struct serde_part *part,
 
     json_put(out, "\":");
     json_put_bytes(out, part->data, part->len);
-    if (part->has_id && part->id.is_guid) {
-        char guid[SERDE_ID_TEXT_SIZE];
+    if (part->has_id && part->id.has_guid) {
+        char guid[STI_GUID_TEXT_SIZE];
         name_put(out, which);
         json_put(out, "_schema_guid\":");
-        text_put(out, serde_id_format(&part->id, guid));
+        text_put(out, sti_schema_id_format(&part->id, guid));
     } else if (part->has_id) {
         name_put(out, which);
         json_put(out, "_schema_id\":");

@@ -71,7 +71,11 @@ static bool schema_decode(struct serde_reader *reader, enum expression_subject w
 
     if (!serde_id_find(reader->record, which, &framed)) {
         /* Topics with schemas often have plain text as keys. */
-        if (which == SUBJECT_VALUE && reader->expects_schema) {
+        if (framed.is_in_header) {
+            (void)sti_err_set(&part->err, STI_E_INVALID_ARGUMENT,
+                              "the header %s has neither a schema id nor a GUID",
+                              serde_id_headers[which]);
+        } else if (which == SUBJECT_VALUE && reader->expects_schema) {
             (void)sti_err_set(&part->err, STI_E_INVALID_ARGUMENT,
                               "the data does not begin with a schema id");
         }
@@ -104,30 +108,44 @@ static bool schema_decode(struct serde_reader *reader, enum expression_subject w
                                        &part->message);
     }
     if (reason != NULL) {
-        char id[SERDE_ID_TEXT_SIZE];
+        char id[STI_GUID_TEXT_SIZE];
         (void)sti_err_set(&part->err, STI_E_INVALID_ARGUMENT, "schema %s: %.195s",
-                          serde_id_format(&part->id, id), reason);
+                          sti_schema_id_format(&part->id, id), reason);
     }
+    part->format = reason == NULL ? schema->type : NULL;
     return reason == NULL;
 }
 
-const struct serde_part *serde_reader_part(struct serde_reader *reader,
-                                           enum expression_subject which)
+/* Show a part as its bytes. */
+static struct serde_part *part_begin(struct serde_reader *reader, enum expression_subject which)
 {
     struct serde_part *part = &reader->parts[which];
     const struct sti_record *record = reader->record;
-    if (part->is_loaded) {
-        return part;
-    }
 
     part->is_loaded = true;
     part->data = which == SUBJECT_KEY ? record->key : record->value;
     part->len = which == SUBJECT_KEY ? record->key_len : record->value_len;
     part->is_json = part->has_id = part->json.failed = false;
-    part->message = NULL;
+    part->format = part->message = NULL;
     part->err.code = STI_OK;
     part->json.len = 0;
+    return part;
+}
 
+void serde_reader_refuse(struct serde_reader *reader, enum expression_subject which,
+                         const struct sti_err *err)
+{
+    part_begin(reader, which)->err = *err;
+}
+
+const struct serde_part *serde_reader_part(struct serde_reader *reader,
+                                           enum expression_subject which)
+{
+    if (reader->parts[which].is_loaded) {
+        return &reader->parts[which];
+    }
+
+    struct serde_part *part = part_begin(reader, which);
     if (part->data != NULL && reader->as[which] == SERDE_INTEGER) {
         part->is_json = integer_decode(part);
     } else if (part->data != NULL && reader->as[which] == SERDE_AUTO && reader->find != NULL) {
@@ -163,15 +181,16 @@ static struct serde_miss miss_of(const struct serde_reader *reader, enum express
         return (struct serde_miss){0};
     }
     if (part->err.code != STI_OK) {
-        return (struct serde_miss){name, part->err.msg, true};
+        return (struct serde_miss){name, part->err.msg, true, true};
     }
 
     /* A binary key, such as an integer, often only looks as if it had an id. */
-    bool has_id = part->has_id && !part->is_json && (part->id.is_guid || part->id.number != 0);
+    bool has_id = part->has_id && !part->is_json && (part->id.has_guid || part->id.number != 0);
     if (has_id && (which == SUBJECT_VALUE || seen->is_not_json)) {
-        return (struct serde_miss){name, "it is not JSON, and its schema is not available", true};
+        return (struct serde_miss){name, "it is not JSON, and its schema is not available", true,
+                                   false};
     }
-    return seen->is_not_json ? (struct serde_miss){name, "it is not JSON", false}
+    return seen->is_not_json ? (struct serde_miss){name, "it is not JSON", false, false}
                              : (struct serde_miss){0};
 }
 

@@ -158,6 +158,7 @@ int serde_schema_new(const char *type, const json_t *texts, struct serde_schema 
 
     if (strcmp(type, "JSON") == 0) {
         schema->codec = &json;
+        schema->type = "JSON";
         bytes = 0;
         json_type_read(parsed, json_array_get(texts, count - 1));
     } else if (strcmp(type, "AVRO") != 0 && strcmp(type, "PROTOBUF") != 0) {
@@ -166,9 +167,11 @@ int serde_schema_new(const char *type, const json_t *texts, struct serde_schema 
         rc = sti_err_set(err, STI_E_INVALID_ARGUMENT, "the schema has no text");
     } else if (strcmp(type, "AVRO") == 0) {
         schema->codec = &avro;
+        schema->type = "AVRO";
         rc = writer_schema_new(texts, &parsed->avro, err);
     } else {
         schema->codec = &protobuf;
+        schema->type = "PROTOBUF";
         schema->is_protobuf = true;
         rc = proto_schema_new(texts, &parsed->protobuf, &bytes, err);
         schema->lacks_names = rc == STI_OK && proto_root(parsed->protobuf) == NULL;

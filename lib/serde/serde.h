@@ -20,24 +20,16 @@
 #include <jansson.h>
 
 #include "expression.h"
-#include "streamit/status.h"
+#include "streamit/schema_id.h"
 
 /* A part of a record is SUBJECT_KEY or SUBJECT_VALUE. */
 enum { SERDE_PARTS = SUBJECT_HEADER };
 
-/* ---- id.c: how a record names its schema, in Confluent's formats ---- */
-
-enum { SERDE_GUID_BYTES = 16, SERDE_ID_TEXT_SIZE = 37 };
-
-struct serde_id {
-    bool is_guid;
-    uint32_t number;                /* 0 for a GUID */
-    uint8_t guid[SERDE_GUID_BYTES]; /* all zero for a number */
-};
+/* ---- id.c: how a record names its schema, as streamit/schema_id.h describes ---- */
 
 /* A key or value that names a schema. The pointers are borrowed from the record. */
 struct serde_framed {
-    struct serde_id id;
+    struct sti_schema_id id;
     bool is_in_header;
     const uint8_t *indexes; /* what follows the id in a header: Protobuf's message indexes */
     const uint8_t *payload; /* without the prefix */
@@ -47,16 +39,14 @@ struct serde_framed {
 /* The headers that may name the schema of the key, and of the value. */
 extern const char *const serde_id_headers[SERDE_PARTS];
 
-/* Find the id of a part: in its header, or else in its first five bytes.
- * @return false if it has none, or is null */
+/* Find the id of a part: in its header, or else in its first bytes.
+ * @return false if it is null, has none, or has an invalid header, which sets `is_in_header` */
 bool serde_id_find(const struct sti_record *record, enum expression_subject part,
                    struct serde_framed *out);
 /* @return as strcmp */
-int serde_id_compare(const struct serde_id *a, const struct serde_id *b);
-/* Write the number, or the GUID in its usual form. @return `out` */
-const char *serde_id_format(const struct serde_id *id, char out[SERDE_ID_TEXT_SIZE]);
+int serde_id_compare(const struct sti_schema_id *a, const struct sti_schema_id *b);
 /* @return false unless the text is a GUID with its four dashes */
-bool serde_guid_parse(const char *text, size_t len, struct serde_id *out);
+bool serde_guid_parse(const char *text, size_t len, struct sti_schema_id *out);
 
 /* ---- schema.c, in the target lib_serde_codecs ---- */
 
@@ -71,10 +61,11 @@ struct serde_codec {
     void (*free)(struct serde_schema *schema);
 };
 
-/* A parsed schema, which never changes. Callers may read the last three members. */
+/* A parsed schema, which never changes. Callers may read the last four members. */
 struct serde_schema {
     const struct serde_codec *codec;
     atomic_size_t refs;
+    const char *type; /* "AVRO", "JSON" or "PROTOBUF" */
     size_t bytes;     /* about the memory that it uses; for Avro the size of its texts */
     bool is_protobuf; /* its records begin with message indexes */
     bool lacks_names; /* there was no Protobuf descriptor, so fields are shown by number */
@@ -82,8 +73,8 @@ struct serde_schema {
 
 /* Parse a schema.
  * @param type   "AVRO", "JSON" or "PROTOBUF"
- * @param texts  borrowed: an array of strings: all that the schema references, each after its own
- *               references, and LAST the schema. For Protobuf each is a FileDescriptorProto in
+ * @param texts  borrowed: an array of strings: all that the schema references, and
+ *               last the schema. For Protobuf each is a FileDescriptorProto in
  *               Base64. For JSON Schema only the last is read, and the array may be empty.
  * @param out    returned, for serde_schema_unref
  * @return STI_OK, STI_E_INVALID_ARGUMENT @thread one at a time */
@@ -108,19 +99,25 @@ static inline void serde_schema_unref(struct serde_schema *schema)
 
 /* A key or value to encode. All members are borrowed. */
 struct serde_value {
-    struct serde_id id;
+    struct sti_schema_id id;
     const char *message;      /* the full name of a Protobuf message; NULL: the first */
     const struct jnode *json; /* from jtree_parse with JTREE_STRICT */
 };
 
 /* Append a key or value as a record stores it. Of a JSON Schema, only the `type` at its top is
  * checked.
- * @param header  NULL: the id is a number, and goes before the payload. Otherwise the value for
+ * @param header  NULL: the id goes before the payload. Otherwise the value for
  *                the header of serde_id_headers is appended here.
  * @return STI_OK, STI_E_NO_MEMORY, STI_E_INVALID_ARGUMENT with the field that does not fit,
  * STI_E_UNSUPPORTED if the schema lacks names */
 int serde_encode(const struct serde_schema *schema, const struct serde_value *value,
                  struct buffer *out, struct buffer *header, struct sti_err *err);
+/* Like serde_encode, for a text that a person has written: it replaces `value->json`. The text may
+ * have a byte order mark, and a key that is a string needs no quotes.
+ * @param tree  for parsing; the caller keeps it for the next text, and ends with jtree_fini */
+int serde_encode_text(const struct serde_schema *schema, const struct serde_value *value,
+                      enum expression_subject part, const char *text, size_t len,
+                      struct jtree *tree, struct buffer *out, struct sti_err *err);
 
 /* ---- reader.c ---- */
 
@@ -136,7 +133,8 @@ struct serde_part {
     size_t len;
     bool is_json;
     bool has_id; /* it names the schema `id`, whether or not that could decode it */
-    struct serde_id id;
+    struct sti_schema_id id;
+    const char *format;  /* the type of the schema that has decoded it, or NULL */
     const char *message; /* the Protobuf message, unless it is the first of its schema */
     /* Why it is not decoded; otherwise the code is STI_OK. STI_E_INVALID_ARGUMENT: the bytes do not
      * fit. An error of `find` keeps its code. */
@@ -146,7 +144,7 @@ struct serde_part {
     bool is_loaded;
     struct buffer json;
     struct serde_schema *schema; /* the last one that was found, and its id */
-    struct serde_id schema_id;
+    struct sti_schema_id schema_id;
 };
 
 /* Set the options, and zero the rest. */
@@ -155,14 +153,15 @@ struct serde_reader {
      * with different rights need different readers. NULL: no schemas are used.
      * @param out  returned with a reference; NULL with STI_OK: show the bytes, without an error
      * @return STI_OK, or an error for serde_part.err */
-    int (*find)(void *arg, const struct serde_id *id, struct serde_schema **out,
+    int (*find)(void *arg, const struct sti_schema_id *id, struct serde_schema **out,
                 struct sti_err *err);
     void *arg;
     enum serde_as as[SERDE_PARTS];
     bool expects_schema; /* a value without a schema id is an error */
 
+    const struct sti_record *record; /* set by serde_reader_start */
+
     /* Private. */
-    const struct sti_record *record;
     struct serde_part parts[SERDE_PARTS];
     struct buffer joined; /* the indexes of a header, and the payload */
     struct expression_input input;
@@ -173,6 +172,9 @@ void serde_reader_start(struct serde_reader *reader, const struct sti_record *re
 /* Get the key or the value of that record. The result is valid until the next record. */
 const struct serde_part *serde_reader_part(struct serde_reader *reader,
                                            enum expression_subject which);
+/* Show a part of that record as bytes with this error, and do not try to decode it. */
+void serde_reader_refuse(struct serde_reader *reader, enum expression_subject which,
+                         const struct sti_err *err);
 /* Free the memory and release the schemas. The reader keeps its options, and can be used again. */
 void serde_reader_fini(struct serde_reader *reader);
 
@@ -181,6 +183,7 @@ struct serde_miss {
     const char *part;   /* "key" or "value"; NULL: nothing was missed */
     const char *reason; /* valid until the next record */
     bool is_undecoded;  /* it names a schema, or should; false: it is only not JSON */
+    bool has_error;     /* `reason` is that of serde_part.err */
 };
 
 /* True if the record matches a filter, and those that follow it by `next`. NULL matches all. */

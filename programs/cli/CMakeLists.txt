@@ -45,7 +45,7 @@ streamit_unit_test(test_cli_parallel tests/test_parallel.c parallel.c LINK strea
 streamit_unit_test(test_cli_call tests/test_call.c call.c LINK streamit_client streamit_proto PkgConfig::JANSSON)
 streamit_unit_test(test_histogram tests/test_histogram.c histogram.c)
 streamit_unit_test(test_lines tests/test_lines.c lines.c)
-streamit_unit_test(test_input tests/test_input.c input.c lines.c LINK streamit_client PkgConfig::JANSSON)
+streamit_unit_test(test_input tests/test_input.c input.c lines.c LINK lib_serde streamit_client PkgConfig::JANSSON)
 streamit_unit_test(test_load tests/test_load.c load_generator.c LINK streamit_client PkgConfig::JANSSON)
 streamit_unit_test(test_table tests/test_table.c table.c LINK streamit_client PkgConfig::JANSSON)
 streamit_unit_test(test_progress tests/test_progress.c progress.c LINK streamit_client PkgConfig::JANSSON Threads::Threads)

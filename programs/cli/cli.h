@@ -436,15 +436,13 @@ int cli_find_prefix(char *prefix, struct sti_err *err);
 
 /* ---- format.c: how consume prints a record ---- */
 
-struct cli_decoder; /* decoder.h */
-struct cli_format;  /* a parsed --format */
+struct serde_reader; /* lib/serde/serde.h */
+struct cli_format;   /* a parsed --format */
 
 /* Parse "value", "json", or a pattern with %t %p %o %k %v %h %h{NAME} %d %T %% and escapes.
  * Returns NULL after printing a usage error.
- * @param delimiter  written after each record, with escapes; NULL: a newline
- * @param decoder    borrowed until the format is freed */
-struct cli_format *cli_format_parse(const struct cli *cli, const char *text, const char *delimiter,
-                                    const struct cli_decoder *decoder);
+ * @param delimiter  written after each record, with escapes; NULL: a newline */
+struct cli_format *cli_format_parse(const struct cli *cli, const char *text, const char *delimiter);
 /* Free a format. NULL is allowed. */
 void cli_format_free(struct cli_format *format);
 
@@ -455,8 +453,8 @@ void cli_buffer_add(struct buffer *buffer, const void *data, size_t len);
 /* Add a record's key, value and headers to an object. Bytes that are not UTF-8 go to NAME_base64.
  */
 void cli_json_record(json_t *object, const struct sti_record *record);
-/* Append one record, delimiter included. It is escaped if standard output is a terminal. */
+/* Append the record of a reader, and the delimiter. It is escaped for a terminal. */
 void cli_format_record(const struct cli_format *format, struct buffer *out, const char *topic,
-                       int32_t partition, const struct sti_record *record);
+                       int32_t partition, struct serde_reader *reader);
 
 #endif /* STREAMIT_CLI_H */

@@ -98,6 +98,7 @@ struct reader {
     struct consume *all;
     pthread_t thread;
     struct sti_consumer *consumer;
+    struct serde_reader shown; /* the record that is being filtered or printed */
     struct buffer out;
     struct assignment *assignments; /* none in a group */
     size_t assignment_count;
@@ -395,8 +396,10 @@ static size_t emit(struct reader *r, const struct sti_records *records, size_t f
     }
 
     for (size_t i = first; !c->quiet && i < first + count; i++) {
-        cli_format_record(c->format, &r->out, records->topic, records->partition,
-                          &records->records[i]);
+        if (c->filter == NULL) { /* otherwise it is decoded already */
+            serde_reader_start(&r->shown, &records->records[i]);
+        }
+        cli_format_record(c->format, &r->out, records->topic, records->partition, &r->shown);
 
         /* Decoded records can be far larger than their batch. */
         if (r->out.len >= FLUSH_BYTES) {
@@ -424,8 +427,9 @@ static size_t emit_matches(struct reader *r, const struct sti_records *records, 
 
     for (; i < count && !stopping(c); i++) {
         const struct sti_record *record = &records->records[i];
+        serde_reader_start(&r->shown, record);
         bool matches = is_in_time_range(c, record) &&
-                       (c->filter == NULL || cli_filter_matches(c->filter, &c->decoder, record));
+                       (c->filter == NULL || cli_filter_matches(c->filter, &r->shown, records));
         if (matches && emit(r, records, i, 1) == 0) {
             break;
         }
@@ -798,6 +802,7 @@ static int reader_open(struct consume *c, struct reader *r, int32_t index, int32
     size_t assignments_max = s->partition_count / (size_t)readers + 1;
 
     r->all = c;
+    r->shown = cli_decoder_reader(&c->decoder);
     r->is_first = index == 0;
     r->connected = s->source_count > 0 || s->listed != NULL;
     r->listed_us = cli_now_us();
@@ -954,11 +959,12 @@ static int consume_run(struct consume *c)
         sti_consumer_close(readers[i].consumer);
         free(readers[i].assignments);
         free(readers[i].out.data);
+        serde_reader_fini(&readers[i].shown);
     }
 
     free(readers);
     cli_progress_stop(progress);
-    cli_filter_warn_missing(c->filter);
+    cli_filter_review(c->filter);
 
     if (rc == STI_OK && c->status != STI_OK) {
         rc = c->status;
@@ -991,7 +997,7 @@ struct texts {
 };
 
 static bool take_decode_as(const struct cli *cli, const char *name, const char *value,
-                           enum decode_as *out)
+                           enum serde_as *out)
 {
     static const char *const words[] = {"auto", "bytes", "integer", NULL};
 
@@ -1000,7 +1006,7 @@ static bool take_decode_as(const struct cli *cli, const char *name, const char *
         return false;
     }
 
-    *out = (enum decode_as)index;
+    *out = (enum serde_as)index;
     return true;
 }
 
@@ -1194,8 +1200,8 @@ static int run(struct cli *cli, int argc, char **argv)
         if (check(c)) {
             const char *usual = default_format(c);
             time_range_set(c);
-            c->format = cli_format_parse(cli, texts.format != NULL ? texts.format : usual,
-                                         texts.delimiter, &c->decoder);
+            c->format =
+                cli_format_parse(cli, texts.format != NULL ? texts.format : usual, texts.delimiter);
         }
 
         if (c->format != NULL) {

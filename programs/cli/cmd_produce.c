@@ -602,15 +602,11 @@ static bool take_option(struct produce *p, int option, char *value)
     return ok;
 }
 
-static int schema_encode(void *arg, const struct registry_value *value, struct buffer *out,
-                         struct sti_err *err)
+static int schema_get(void *arg, const struct sti_schema_id *id, struct serde_schema **out,
+                      struct sti_err *err)
 {
     const struct produce *p = arg;
-    const struct registry_module *module;
-    struct registry *registry;
-
-    int rc = cli_decoder_registry(&p->decoder, &module, &registry, err);
-    return rc == STI_OK ? module->encode(registry, value, out, err) : rc;
+    return cli_decoder_find(&p->decoder, id, out, err);
 }
 
 /* Get the latest id of a subject. "latest" stands for the topic's subject. */
@@ -693,7 +689,7 @@ static int schemas_open(struct produce *p)
     }
 
     int status = cli_decoder_open(p->cli, &p->decoder);
-    p->input.encode = schema_encode;
+    p->input.get_schema = schema_get;
     p->input.arg = p;
     p->input.find_schema = topic_schema_find;
     if (status == CLI_OK) {

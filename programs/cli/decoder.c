@@ -10,12 +10,10 @@
 #include <unistd.h>
 
 #include "discovery.h"
-#include "lib/base/cursor.h"
 #include "lib/base/secret.h"
 #include "lib/base/xalloc.h"
 #include "profile.h"
 
-enum { PREFIX_BYTES = 5 }; /* a zero, and the schema id in big-endian order */
 enum { ASK_AGAIN_US = 10000000 };
 
 struct own_registry {
@@ -41,7 +39,7 @@ static int module_load(struct cli_decoder *decoder, struct sti_err *err)
     if (library == NULL) {
         return sti_err_set(err, STI_E_NOT_FOUND,
                            "a schema registry needs the package streamit-schema-id, the archive, "
-                           "or a build with libavro and libcurl: %.140s",
+                           "or a build with libcurl: %.140s",
                            dlerror());
     }
 
@@ -246,123 +244,49 @@ void cli_decoder_close(struct cli_decoder *decoder)
 
 /* ---- decoding ---- */
 
-static bool has_prefix(const uint8_t *data, size_t len)
+int cli_decoder_find(const struct cli_decoder *decoder, const struct sti_schema_id *id,
+                     struct serde_schema **out, struct sti_err *err)
 {
-    return data != NULL && len >= PREFIX_BYTES && data[0] == 0;
+    const struct registry_module *module;
+    struct registry *registry;
+
+    *out = NULL;
+    int rc = cli_decoder_registry(decoder, &module, &registry, err);
+    return rc == STI_OK ? module->find(registry, id, out, err) : rc;
 }
 
-bool cli_decoder_is_active(const struct cli_decoder *decoder, const struct sti_record *record)
+/* With the cluster's own registry, nobody has asked for decoding, and binary data may only look as
+ * if it had a schema id. So a missing registry or id is no failure, and trouble with the registry is
+ * reported only once. */
+static int schema_find(void *arg, const struct sti_schema_id *id, struct serde_schema **out,
+                       struct sti_err *err)
 {
-    if (decoder->own != NULL && (has_prefix(record->key, record->key_len) ||
-                                 has_prefix(record->value, record->value_len))) {
-        return true;
-    }
-    return decoder->url != NULL || decoder->key_as == DECODE_INTEGER ||
-           decoder->value_as == DECODE_INTEGER;
-}
+    const struct cli_decoder *decoder = arg;
+    struct own_registry *own = decoder->own;
 
-/* Signed and big-endian, as Kafka's serializers for Short, Integer and Long write it. */
-static bool integer_decode(struct cli_decoded *out)
-{
-    if (out->len != 1 && out->len != 2 && out->len != 4 && out->len != 8) {
-        (void)sti_err_set(&out->err, STI_E_INVALID_ARGUMENT,
-                          "an integer has 1, 2, 4 or 8 bytes, not %zu", out->len);
-        return false;
+    *out = NULL;
+    if (own != NULL && !id->has_guid && id->number == 0) {
+        return STI_OK;
     }
 
-    uint64_t bits = out->data[0] >= 0x80 ? UINT64_MAX : 0;
-    for (size_t i = 0; i < out->len; i++) {
-        bits = bits << 8 | out->data[i];
+    int rc = cli_decoder_find(decoder, id, out, err);
+    if (rc == STI_OK || rc == STI_E_INVALID_ARGUMENT || own == NULL) {
+        return rc;
     }
 
-    char text[24];
-    (void)snprintf(text, sizeof text, "%lld", (long long)bits);
-    cli_buffer_add(&out->json, text, strlen(text));
-    return true;
-}
-
-/* Nobody has asked for decoding, and binary data may only look as if it had a schema id. So a
- * missing registry or id is no failure, and trouble with the registry is reported only once. */
-static void own_failure_report(struct own_registry *own, struct sti_err *err)
-{
-    if (err->code == STI_E_INVALID_ARGUMENT) {
-        return; /* the schema exists, and this record does not fit it */
-    }
-
-    bool is_missing = err->code == STI_E_NOT_FOUND || err->code == STI_E_UNSUPPORTED;
+    bool is_missing = rc == STI_E_NOT_FOUND || rc == STI_E_UNSUPPORTED;
     if (!is_missing && !atomic_exchange(&own->has_warned, true)) {
         cli_line(stderr, "warning: records with a schema are printed unchanged: %s", err->msg);
     }
-    sti_err_clear(err);
+    return STI_OK;
 }
 
-static bool schema_decode(const struct cli_decoder *decoder, bool is_key, struct cli_decoded *out)
+struct serde_reader cli_decoder_reader(struct cli_decoder *decoder)
 {
-    if (!has_prefix(out->data, out->len)) {
-        /* Topics with schemas often have plain text as keys, and a profile is for all topics. */
-        if (!is_key && !decoder->from_profile && decoder->own == NULL) {
-            (void)sti_err_set(&out->err, STI_E_INVALID_ARGUMENT,
-                              "the data does not begin with a schema id");
-        }
-        return false;
-    }
-
-    struct cursor in = cursor_of_bytes(out->data + 1, out->len - 1);
-    uint32_t id = cursor_get32(&in);
-    if (decoder->own != NULL && (id == 0 || id > INT32_MAX)) {
-        return false;
-    }
-
-    const struct registry_module *module;
-    struct registry *registry;
-    int rc = cli_decoder_registry(decoder, &module, &registry, &out->err);
-    if (rc == STI_OK) {
-        rc = module->decode(registry, id, in.at, in.left, &out->json, &out->err);
-    }
-    if (rc != STI_OK) {
-        if (decoder->own != NULL) {
-            own_failure_report(decoder->own, &out->err);
-        }
-        return false;
-    }
-
-    out->schema_id = id;
-    return true;
-}
-
-void cli_decode(const struct cli_decoder *decoder, const struct sti_record *record, bool is_key,
-                struct cli_decoded *out)
-{
-    *out = (struct cli_decoded){.data = is_key ? record->key : record->value,
-                                .len = is_key ? record->key_len : record->value_len,
-                                .schema_id = -1};
-    if (out->data == NULL) {
-        return;
-    }
-
-    enum decode_as as = is_key ? decoder->key_as : decoder->value_as;
-    if (as == DECODE_INTEGER) {
-        out->is_json = integer_decode(out);
-    } else if (as == DECODE_AUTO && (decoder->registry != NULL || decoder->own != NULL)) {
-        out->is_json = schema_decode(decoder, is_key, out);
-    }
-
-    if (out->is_json) {
-        out->data = out->json.data;
-        out->len = out->json.len;
-    }
-}
-
-char *cli_decoded_message(const struct cli_decoder *decoder, const struct sti_record *record,
-                          bool is_key, uint32_t schema_id)
-{
-    const uint8_t *data = is_key ? record->key : record->value;
-    size_t len = is_key ? record->key_len : record->value_len;
-    const struct registry_module *module;
-    struct registry *registry;
-
-    if (cli_decoder_registry(decoder, &module, &registry, &(struct sti_err){0}) != STI_OK) {
-        return NULL;
-    }
-    return module->message_name(registry, schema_id, data + PREFIX_BYTES, len - PREFIX_BYTES);
+    /* A profile is for all topics, also for those without a schema. */
+    return (struct serde_reader){
+        .find = decoder->registry != NULL || decoder->own != NULL ? schema_find : NULL,
+        .arg = decoder,
+        .as = {decoder->key_as, decoder->value_as},
+        .expects_schema = decoder->registry != NULL && !decoder->from_profile};
 }

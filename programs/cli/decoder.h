@@ -7,8 +7,6 @@
 
 struct own_registry;
 
-enum decode_as { DECODE_AUTO, DECODE_BYTES, DECODE_INTEGER };
-
 /* Codes of options, above those that a command has for itself. */
 enum {
     CLI_OPT_REGISTRY = CLI_OPT_OWN + 100,
@@ -30,7 +28,7 @@ enum {
 /* All zero: nothing is decoded. */
 struct cli_decoder {
     /* The options. */
-    enum decode_as key_as, value_as;
+    enum serde_as key_as, value_as;
     const char *url, *ca_file, *user, *password_file;
 
     /* Set by cli_decoder_open if there is a URL. */
@@ -41,16 +39,6 @@ struct cli_decoder {
 
     /* Set instead if no option and no profile names a registry: the cluster may have one. */
     struct own_registry *own;
-};
-
-/* A key or value as it is shown. */
-struct cli_decoded {
-    const uint8_t *data; /* the JSON, or else the bytes of the record */
-    size_t len;
-    bool is_json;
-    int64_t schema_id;  /* of the JSON, or -1 */
-    struct sti_err err; /* why decoding has failed; otherwise its code is STI_OK */
-    struct buffer json; /* the caller frees its data */
 };
 
 /* Handle one of CLI_REGISTRY_OPTIONS. `value` stays borrowed. @return false for another option */
@@ -65,14 +53,10 @@ void cli_decoder_close(struct cli_decoder *decoder);
  * error of a call to the cluster @thread any */
 int cli_decoder_registry(const struct cli_decoder *decoder, const struct registry_module **module,
                          struct registry **registry, struct sti_err *err);
-/* False if cli_decode would certainly leave the key and the value of this record unchanged. */
-bool cli_decoder_is_active(const struct cli_decoder *decoder, const struct sti_record *record);
-/* Decode the key or the value of a record. It may wait for the registry. @thread any */
-void cli_decode(const struct cli_decoder *decoder, const struct sti_record *record, bool is_key,
-                struct cli_decoded *out);
-/* Name the Protobuf message of a key or value that cli_decode has decoded with `schema_id`.
- * @return as registry_module.message_name */
-char *cli_decoded_message(const struct cli_decoder *decoder, const struct sti_record *record,
-                          bool is_key, uint32_t schema_id);
+/* Get a schema from that registry, as registry_module.find does. @thread any */
+int cli_decoder_find(const struct cli_decoder *decoder, const struct sti_schema_id *id,
+                     struct serde_schema **out, struct sti_err *err);
+/* Make a reader for one thread, which ends with serde_reader_fini. It may wait for the registry. */
+struct serde_reader cli_decoder_reader(struct cli_decoder *decoder);
 
 #endif /* STREAMIT_CLI_DECODER_H */

@@ -1,47 +1,29 @@
-/* filter.c -- connects the filter language of expression.h to the decoder and to the user. */
+/* filter.c -- tells the user what the filters of `consume` could not do. An empty result would
+ * otherwise look reliable. */
 #include "filter.h"
 
 #include <stdlib.h>
 
 #include "lib/base/xalloc.h"
-#include "lib/serde/expression.h"
 
 struct cli_filter {
-    struct expression *trees; /* one for each --filter, linked by `next` */
-};
-
-/* A record, and what was decoded of it. */
-struct shown_record {
-    const struct cli_decoder *decoder;
-    const struct sti_record *record;
-    struct cli_decoded parts[SUBJECT_HEADER];
+    struct expression *trees;   /* one for each --filter */
+    _Atomic uint64_t unread[2]; /* records, by serde_miss.is_undecoded */
 };
 
 bool cli_filter_add(const struct cli *cli, struct cli_filter **filter, const char *text)
 {
-    struct expression_mistake mistake;
-    struct expression *tree = expression_parse(text, &mistake);
-
-    if (tree == NULL) {
-        bool is_end = *mistake.at == '\0';
-        const char *quote = is_end ? "" : "\"";
-        (void)cli_usage(cli,
-                        "--filter: expected %s at position %zu, found %s%.60s%s. Put a literal "
-                        "text or name in double quotes: 'value~\"a or b\"'",
-                        mistake.expected, mistake.position, quote, is_end ? "the end" : mistake.at,
-                        quote);
-        return false;
-    }
+    struct sti_err err;
 
     if (*filter == NULL) {
         *filter = xcalloc(1, sizeof **filter);
     }
-
-    struct expression **last = &(*filter)->trees;
-    while (*last != NULL) {
-        last = &(*last)->next;
+    if (serde_filter_add(&(*filter)->trees, text, &err) != STI_OK) {
+        (void)cli_usage(
+            cli, "--filter: %s. Put a literal text or name in double quotes: 'value~\"a or b\"'",
+            err.msg);
+        return false;
     }
-    *last = tree;
     return true;
 }
 
@@ -53,67 +35,38 @@ void cli_filter_free(struct cli_filter *filter)
     }
 }
 
-static void part_load(void *arg, enum expression_subject subject, struct expression_part *out)
+bool cli_filter_matches(struct cli_filter *filter, struct serde_reader *reader,
+                        const struct sti_records *from)
 {
-    struct shown_record *shown = arg;
-    struct cli_decoded *part = &shown->parts[subject];
+    struct serde_miss miss;
+    bool matches = serde_reader_matches(reader, filter->trees, &miss);
 
-    cli_decode(shown->decoder, shown->record, subject == SUBJECT_KEY, part);
-    out->data = part->data;
-    out->len = part->len;
-    out->is_decoded = part->is_json;
-}
-
-/* Say once that records could not be searched. An empty result would otherwise look reliable. */
-static void warn_unreadable(const char *subject, const struct sti_record *record, const char *why)
-{
-    static atomic_bool warned;
-
-    if (!atomic_exchange(&warned, true)) {
-        cli_line(stderr,
-                 "warning: --filter cannot read the %s at offset %lld, and perhaps others: %s",
-                 subject, (long long)record->offset, why);
+    if (miss.part != NULL && atomic_fetch_add(&filter->unread[miss.is_undecoded], 1) == 0) {
+        cli_line(
+            stderr,
+            "warning: --filter cannot read the %s at offset %lld of %s-%d, and perhaps others: "
+            "%s%s",
+            miss.part, (long long)reader->record->offset, from->topic, from->partition, miss.reason,
+            miss.has_error ? "" : "; Avro and Protobuf need their schema: see --schema-registry");
     }
-}
-
-bool cli_filter_matches(struct cli_filter *filter, const struct cli_decoder *decoder,
-                        const struct sti_record *record)
-{
-    struct shown_record shown = {.decoder = decoder, .record = record};
-    struct expression_input input = {.record = record, .load = part_load, .arg = &shown};
-    bool matches = expression_matches(filter->trees, &input);
-
-    for (size_t i = 0; i < SUBJECT_HEADER; i++) {
-        const struct expression_part *part = &input.parts[i];
-        const struct sti_err *err = &shown.parts[i].err;
-
-        if (err->code != STI_OK && (part->has_missed || part->is_not_json)) {
-            warn_unreadable(expression_subject_names[i], record, err->msg);
-        } else if (part->is_not_json) {
-            warn_unreadable(
-                expression_subject_names[i], record,
-                "it is not JSON; Avro and Protobuf need their schema: see --schema-registry");
-        }
-        free(shown.parts[i].json.data);
-    }
-    expression_input_fini(&input);
     return matches;
 }
 
-static void warn_missing(const struct expression *node)
+static void warning_print(void *arg, const char *warning)
 {
-    for (; node != NULL; node = node->next) {
-        if (node->saw_json && !node->saw_field) {
-            cli_line(stderr, "warning: --filter: no record that was compared has the field %s.%s",
-                     expression_subject_names[node->subject], node->path);
-        }
-        warn_missing(node->operands);
-    }
+    (void)arg;
+    cli_line(stderr, "warning: --filter: %s", warning);
 }
 
-void cli_filter_warn_missing(const struct cli_filter *filter)
+void cli_filter_review(const struct cli_filter *filter)
 {
-    if (filter != NULL) {
-        warn_missing(filter->trees);
+    if (filter == NULL) {
+        return;
     }
+
+    unsigned long long unread = filter->unread[false] + filter->unread[true];
+    if (unread > 1) {
+        cli_line(stderr, "warning: --filter could not read %llu records", unread);
+    }
+    serde_filter_review(filter->trees, warning_print, NULL);
 }

@@ -2,7 +2,8 @@
 #ifndef STREAMIT_CLI_FILTER_H
 #define STREAMIT_CLI_FILTER_H
 
-#include "decoder.h"
+#include "cli.h"
+#include "lib/serde/serde.h"
 
 /* The filters that a record must all match; NULL: there are none. */
 struct cli_filter;
@@ -11,10 +12,11 @@ struct cli_filter;
  * @return false after printing a usage error with the position of the mistake */
 bool cli_filter_add(const struct cli *cli, struct cli_filter **filter, const char *text);
 void cli_filter_free(struct cli_filter *filter);
-/* True if a record matches; `filter` is not NULL. It may wait for the registry. @thread any */
-bool cli_filter_matches(struct cli_filter *filter, const struct cli_decoder *decoder,
-                        const struct sti_record *record);
-/* Warn of each field that was looked for in JSON, but never found. Call it after the last record. */
-void cli_filter_warn_missing(const struct cli_filter *filter);
+/* True if the record of a reader matches; `filter` is not NULL. It warns of the first record that it
+ * cannot read, and counts them all. @thread any */
+bool cli_filter_matches(struct cli_filter *filter, struct serde_reader *reader,
+                        const struct sti_records *from);
+/* Warn of what was not read, and of conditions that could not match. Call it after the last record. */
+void cli_filter_review(const struct cli_filter *filter);
 
 #endif /* STREAMIT_CLI_FILTER_H */

@@ -5,11 +5,11 @@
 #include <unistd.h>
 
 #include "cli.h"
-#include "decoder.h"
 #include "lib/base/buffer.h"
 #include "lib/base/escape.h"
 #include "lib/base/xalloc.h"
 #include "lib/serde/json_text.h"
+#include "lib/serde/serde.h"
 
 enum format_kind { FORMAT_VALUE, FORMAT_JSON, FORMAT_PATTERN };
 
@@ -18,7 +18,6 @@ struct cli_format {
     char *pattern, *delimiter; /* escapes already replaced */
     size_t pattern_len, delimiter_len;
     bool terminal; /* records are escaped */
-    const struct cli_decoder *decoder;
 };
 
 void cli_buffer_add(struct buffer *buffer, const void *data, size_t len)
@@ -81,8 +80,7 @@ static bool pattern_check(const struct cli *cli, const char *pattern, size_t len
     return true;
 }
 
-struct cli_format *cli_format_parse(const struct cli *cli, const char *text, const char *delimiter,
-                                    const struct cli_decoder *decoder)
+struct cli_format *cli_format_parse(const struct cli *cli, const char *text, const char *delimiter)
 {
     struct cli_format *format = xcalloc(1, sizeof *format);
 
@@ -94,7 +92,6 @@ struct cli_format *cli_format_parse(const struct cli *cli, const char *text, con
         format->kind = FORMAT_PATTERN;
     }
     format->terminal = isatty(STDOUT_FILENO) != 0;
-    format->decoder = decoder;
 
     format->pattern = unescaped(cli, "format", text, &format->pattern_len);
     if (format->pattern == NULL) {
@@ -127,44 +124,28 @@ void cli_format_free(struct cli_format *format)
     }
 }
 
-/* Add bytes as the string member `name`, or as NAME_base64 if they are not UTF-8. */
-static void json_member(json_t *object, const char *name, const uint8_t *data, size_t len)
-{
-    char other[32];
-    json_t *text = data == NULL ? json_null() : cli_json_text(data, len);
-    if (text == NULL) {
-        char *encoded = cli_base64(data, len);
-        snprintf(other, sizeof other, "%s_base64", name);
-        name = other;
-        text = json_string(encoded == NULL ? "" : encoded);
-        free(encoded);
-    }
-    json_object_set_new(object, name, text);
-}
-
-static json_t *json_headers(const struct sti_record *record)
-{
-    json_t *array = json_array();
-    const uint8_t *pos = record->headers, *end = pos + record->headers_len, *value;
-    const char *name;
-    uint32_t name_len;
-    int64_t value_len;
-
-    while (record->header_count > 0 && pos < end &&
-           sti_record_header_next(&pos, end, &name, &name_len, &value, &value_len) == STI_OK) {
-        json_t *header = json_object();
-        json_member(header, "name", (const uint8_t *)name, name_len);
-        json_member(header, "value", value, value_len < 0 ? 0 : (size_t)value_len);
-        json_array_append_new(array, header);
-    }
-    return array;
-}
-
 void cli_json_record(json_t *object, const struct sti_record *record)
 {
-    json_member(object, "key", record->key, record->key_len);
-    json_member(object, "value", record->value, record->value_len);
-    json_object_set_new(object, "headers", json_headers(record));
+    struct serde_reader reader = {0};
+    struct buffer line = {0};
+
+    serde_reader_start(&reader, record);
+    serde_reader_put_json(&reader, "", 0, &line);
+    json_t *members = xcheck(json_loadb((const char *)line.data, line.len, JSON_ALLOW_NUL, NULL));
+
+    const char *name;
+    json_t *value;
+    json_object_foreach(members, name, value)
+    {
+        if (strncmp(name, "key", 3) == 0 || strncmp(name, "value", 5) == 0 ||
+            strcmp(name, "headers") == 0) {
+            json_object_set(object, name, value);
+        }
+    }
+
+    json_decref(members);
+    free(line.data);
+    serde_reader_fini(&reader);
 }
 
 /* Append bytes of a record. For a terminal they are escaped, except for newlines and tabs. */
@@ -207,98 +188,30 @@ static void shown_add(const struct cli_format *format, struct buffer *out, const
 
 /* Append the key or the value. If it cannot be decoded, warn and append its bytes. */
 static void part_add(const struct cli_format *format, struct buffer *out, const char *topic,
-                     int32_t partition, const struct sti_record *record, bool is_key)
+                     int32_t partition, struct serde_reader *reader, enum expression_subject which)
 {
-    if (!cli_decoder_is_active(format->decoder, record)) {
-        shown_add(format, out, is_key ? record->key : record->value,
-                  is_key ? record->key_len : record->value_len);
-        return;
-    }
+    const struct serde_part *part = serde_reader_part(reader, which);
 
-    struct cli_decoded part;
-    cli_decode(format->decoder, record, is_key, &part);
-    if (part.err.code != STI_OK) {
+    if (part->err.code != STI_OK) {
         cli_line(stderr, "warning: %s-%d, offset %lld: cannot decode the %s: %s", topic, partition,
-                 (long long)record->offset, is_key ? "key" : "value", part.err.msg);
+                 (long long)reader->record->offset, expression_subject_names[which], part->err.msg);
     }
-
-    shown_add(format, out, part.data, part.len);
-    free(part.json.data);
-}
-
-/* Append the members of an object, without its braces. */
-static void members_add(const struct cli_format *format, struct buffer *out, const json_t *object)
-{
-    char *text = json_dumps(object, JSON_COMPACT | JSON_PRESERVE_ORDER | JSON_EMBED);
-    if (text == NULL) {
-        exit(cli_error(STI_E_NO_MEMORY, NULL));
-    }
-
-    data_add(format, out, (const uint8_t *)text, strlen(text));
-    free(text);
-}
-
-/* Append a decoded key or value as a member, with a comma. It is copied as text, so that its
- * numbers keep their digits. All other members for it are added to `object`. */
-static void decoded_member_add(const struct cli_format *format, struct buffer *out, json_t *object,
-                               const struct sti_record *record, bool is_key)
-{
-    struct cli_decoded part;
-    cli_decode(format->decoder, record, is_key, &part);
-
-    if (part.is_json) {
-        const char *name = is_key ? "\"key\":" : "\"value\":";
-        cli_buffer_add(out, name, strlen(name));
-        data_add(format, out, part.data, part.len);
-        cli_buffer_add(out, ",", 1);
-    } else {
-        json_member(object, is_key ? "key" : "value", part.data, part.len);
-    }
-
-    /* With these members, `produce` encodes the JSON again. */
-    if (part.schema_id >= 0) {
-        json_object_set_new(object, is_key ? "key_schema_id" : "value_schema_id",
-                            json_integer(part.schema_id));
-
-        char *name = cli_decoded_message(format->decoder, record, is_key, (uint32_t)part.schema_id);
-        if (name != NULL) {
-            json_object_set_new(object, is_key ? "key_message" : "value_message",
-                                cli_json_name(name));
-        }
-        free(name);
-    }
-    if (part.err.code != STI_OK) {
-        char *reason = xcheck(escape_copy(part.err.msg)); /* it may end within a character */
-        json_object_set_new(object, is_key ? "key_error" : "value_error", json_string(reason));
-        free(reason);
-    }
-
-    free(part.json.data);
+    shown_add(format, out, part->data, part->len);
 }
 
 static void record_json(const struct cli_format *format, struct buffer *out, const char *topic,
-                        int32_t partition, const struct sti_record *record)
+                        int32_t partition, struct serde_reader *reader)
 {
-    json_t *object =
-        json_pack("{s:s,s:i,s:I,s:I}", "topic", topic, "partition", partition, "offset",
-                  (json_int_t)record->offset, "timestamp", (json_int_t)record->timestamp);
-
-    cli_buffer_add(out, "{", 1);
-    if (!cli_decoder_is_active(format->decoder, record)) {
-        cli_json_record(object, record);
-    } else {
-        members_add(format, out, object);
-        cli_buffer_add(out, ",", 1);
-        json_object_clear(object);
-
-        decoded_member_add(format, out, object, record, true);
-        decoded_member_add(format, out, object, record, false);
-        json_object_set_new(object, "headers", json_headers(record));
+    if (!format->terminal) {
+        serde_reader_put_json(reader, topic, partition, out);
+        return;
     }
 
-    members_add(format, out, object);
-    cli_buffer_add(out, "}", 1);
-    json_decref(object);
+    struct buffer line = {0};
+    serde_reader_put_json(reader, topic, partition, &line);
+    out->failed = out->failed || line.failed;
+    data_add(format, out, line.data, line.len);
+    free(line.data);
 }
 
 /* Append all headers as kcat does: a=1,b=NULL. */
@@ -368,8 +281,9 @@ static void time_add(struct buffer *out, int64_t timestamp_ms)
 }
 
 static void record_pattern(const struct cli_format *format, struct buffer *out, const char *topic,
-                           int32_t partition, const struct sti_record *record)
+                           int32_t partition, struct serde_reader *reader)
 {
+    const struct sti_record *record = reader->record;
     const char *p = format->pattern, *end = p + format->pattern_len;
     char number[32];
 
@@ -412,10 +326,10 @@ static void record_pattern(const struct cli_format *format, struct buffer *out, 
             }
             break;
         case 'k':
-            part_add(format, out, topic, partition, record, true);
+            part_add(format, out, topic, partition, reader, SUBJECT_KEY);
             break;
         case 'v':
-            part_add(format, out, topic, partition, record, false);
+            part_add(format, out, topic, partition, reader, SUBJECT_VALUE);
             break;
         default:
             cli_buffer_add(out, "%", 1);
@@ -428,14 +342,14 @@ static void record_pattern(const struct cli_format *format, struct buffer *out, 
 }
 
 void cli_format_record(const struct cli_format *format, struct buffer *out, const char *topic,
-                       int32_t partition, const struct sti_record *record)
+                       int32_t partition, struct serde_reader *reader)
 {
     if (format->kind == FORMAT_VALUE) {
-        part_add(format, out, topic, partition, record, false);
+        part_add(format, out, topic, partition, reader, SUBJECT_VALUE);
     } else if (format->kind == FORMAT_JSON) {
-        record_json(format, out, topic, partition, record);
+        record_json(format, out, topic, partition, reader);
     } else {
-        record_pattern(format, out, topic, partition, record);
+        record_pattern(format, out, topic, partition, reader);
     }
     cli_buffer_add(out, format->delimiter, format->delimiter_len);
 }

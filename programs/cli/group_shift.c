@@ -260,22 +260,20 @@ static int64_t repeated_end(const struct move *move)
     return MIN(move->old, move->end);
 }
 
-static void part_print(const struct plan *plan, bool is_key)
+static void part_print(struct serde_reader *reader, enum expression_subject which)
 {
-    struct cli_decoded part;
+    const struct serde_part *part = serde_reader_part(reader, which);
     char text[EXCERPT_SIZE] = "null";
     size_t shown = 0;
 
-    cli_decode(&plan->decoder, plan->record, is_key, &part);
-    if (part.data != NULL) {
-        shown = escape_text(text, sizeof text, part.data, part.len);
+    if (part->data != NULL) {
+        shown = escape_text(text, sizeof text, part->data, part->len);
     }
-
-    printf("  %s %s%s\n", is_key ? "key:  " : "value:", text, shown < part.len ? " ..." : "");
-    free(part.json.data);
+    printf("  %s %s%s\n", which == SUBJECT_KEY ? "key:  " : "value:", text,
+           shown < part->len ? " ..." : "");
 }
 
-static void move_print(const struct plan *plan, const struct move *move)
+static void move_print(struct plan *plan, const struct move *move)
 {
     if (move->old < 0) {
         cli_line(stdout, "%s-%d: unchanged, because it has no committed offset", move->topic,
@@ -304,8 +302,11 @@ static void move_print(const struct plan *plan, const struct move *move)
              plan->shift->dry_run ? "would continue" : "continues", (long long)move->offset,
              (long long)move->old, effect, limit);
     if (plan->record != NULL) {
-        part_print(plan, true);
-        part_print(plan, false);
+        struct serde_reader reader = cli_decoder_reader(&plan->decoder);
+        serde_reader_start(&reader, plan->record);
+        part_print(&reader, SUBJECT_KEY);
+        part_print(&reader, SUBJECT_VALUE);
+        serde_reader_fini(&reader);
     }
 }
 
@@ -331,7 +332,7 @@ static json_t *move_json(const struct plan *plan, const struct move *move)
 }
 
 /* Print the first `count` moves. */
-static void plan_print(const struct plan *plan, size_t count)
+static void plan_print(struct plan *plan, size_t count)
 {
     const struct cli_shift *shift = plan->shift;
 

@@ -5,6 +5,7 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "lib/base/xalloc.h"
 #include "streamit/base64.h"
 #include "streamit/record_batch.h"
 #include "streamit/text.h"
@@ -35,20 +36,22 @@ int input_open(struct input *in, const struct input_options *options, size_t rec
 /* Free the memory of the last record. */
 static void record_free(struct input *in)
 {
-    json_decref(in->document);
     free(in->headers);
     free(in->bytes);
-    in->document = NULL;
     in->headers = NULL;
     in->bytes = NULL;
-    in->bytes_len = 0;
+    in->header_count = in->bytes_len = 0;
 }
 
 void input_close(struct input *in)
 {
     record_free(in);
-    free(in->encoded[INPUT_KEY].data);
-    free(in->encoded[INPUT_VALUE].data);
+    for (size_t i = 0; i < INPUT_PARTS; i++) {
+        free(in->encoded[i].data);
+        free(in->id_headers[i].data);
+        serde_schema_unref(in->schemas[i]);
+    }
+    jtree_fini(&in->tree);
     lines_close(&in->lines);
 }
 
@@ -60,25 +63,14 @@ static bool is_blank(const void *line, size_t len)
     return len == 0;
 }
 
-/* Parse JSON, which may have a byte order mark if no byte of the input is changed. `*text` and
- * `*len` are left without it. */
-static json_t *json_parse(const char **text, size_t *len, size_t flags, json_error_t *why)
-{
-    const char *refusal = sti_text_start(text, len);
-    if (refusal != NULL) {
-        (void)snprintf(why->text, sizeof why->text, "%s", refusal);
-        return NULL;
-    }
-    return json_loadb(*text, *len, flags | JSON_REJECT_DUPLICATES | JSON_ALLOW_NUL, why);
-}
-
 /* ---- schemas ------------------------------------------------------------------------------- */
 
 static const struct {
-    const char *name, *base64, *schema_id, *message, *error;
+    const char *name, *base64, *schema_id, *schema_guid, *message, *error;
 } parts[INPUT_PARTS] = {
-    {"key", "key_base64", "key_schema_id", "key_message", "key_error"},
-    {"value", "value_base64", "value_schema_id", "value_message", "value_error"}};
+    {"key", "key_base64", "key_schema_id", "key_schema_guid", "key_message", "key_error"},
+    {"value", "value_base64", "value_schema_id", "value_schema_guid", "value_message",
+     "value_error"}};
 
 /* Registries count their ids from 1. Text that begins with a zero would have an id of millions. */
 static bool is_encoded(const void *data, size_t len)
@@ -115,62 +107,45 @@ static int schema_explain(const struct input *in, enum input_part part, int rc, 
     return sti_err_wrap(err, rc, "the topic has a schema (--schema-registry '' ignores it)");
 }
 
-static int json_encode(struct input *in, enum input_part part, const struct registry_value *value,
-                       const void **data, size_t *len, struct sti_err *err)
+/* Make `in->schemas[part]` the schema of an id, and empty the buffer of that part. */
+static int schema_load(struct input *in, enum input_part part, const struct sti_schema_id *id,
+                       struct sti_err *err)
 {
     const struct input_options *o = in->options;
-    struct buffer *out = &in->encoded[part];
-    if (o->encode == NULL) {
-        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "\"%s\" needs --schema-registry",
-                           parts[part].schema_id);
+    const char *member = id->has_guid ? parts[part].schema_guid : parts[part].schema_id;
+
+    in->encoded[part].len = in->id_headers[part].len = 0;
+    if (in->schemas[part] != NULL && sti_schema_id_equal(id, &in->used_ids[part])) {
+        return STI_OK;
+    }
+    if (o->get_schema == NULL) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "\"%s\" needs --schema-registry", member);
     }
 
-    out->len = 0;
-    int rc = o->encode(o->arg, value, out, err);
+    serde_schema_unref(in->schemas[part]);
+    in->used_ids[part] = *id;
+    int rc = o->get_schema(o->arg, id, &in->schemas[part], err);
     if (rc == STI_E_UNSUPPORTED && o->form == INPUT_JSON) {
-        return sti_err_wrap(err, rc, "%s", parts[part].schema_id);
+        return sti_err_wrap(err, rc, "%s", member);
     }
-    if (rc != STI_OK) {
-        return sti_err_wrap(err, rc, "%s", parts[part].name);
-    }
-
-    *data = out->data;
-    *len = out->len;
-    return STI_OK;
+    return rc == STI_OK ? rc : sti_err_wrap(err, rc, "%s", parts[part].name);
 }
 
 /* Replace the text of a part by its encoding with a schema. */
 static int text_encode(struct input *in, enum input_part part, uint32_t id, const void **data,
                        size_t *len, struct sti_err *err)
 {
-    json_error_t why;
-    const char *text = *data;
-    size_t text_len = *len;
-    json_t *value = json_parse(&text, &text_len, JSON_DECODE_ANY, &why);
-    struct registry_value given = {
-        .schema_id = id, .text = (const uint8_t *)text, .text_len = text_len};
-    if (value == NULL && part == INPUT_KEY) {
-        given.text = NULL;
-        value = json_stringn(*data, *len); /* a key such as order-17 needs no quotes */
-    }
-    if (value == NULL) {
-        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "the %s is not JSON: %.120s",
-                           parts[part].name, why.text);
+    const struct serde_value value = {.id.number = id};
+    struct buffer *out = &in->encoded[part];
+
+    int rc = schema_load(in, part, &value.id, err);
+    if (rc == STI_OK) {
+        rc = serde_encode_text(in->schemas[part], &value, (enum expression_subject)part, *data,
+                               *len, &in->tree, out, err);
     }
 
-    given.json = value;
-    int rc = json_encode(in, part, &given, data, len, err);
-
-    /* The key 17 may be a string too. If it is not, the first error is the clearer one. */
-    if (rc != STI_OK && part == INPUT_KEY && (json_is_number(value) || json_is_boolean(value))) {
-        struct registry_value string = {.schema_id = id, .json = json_stringn(*data, *len)};
-        if (json_encode(in, part, &string, data, len, &(struct sti_err){0}) == STI_OK) {
-            rc = STI_OK;
-        }
-        json_decref(string.json);
-    }
-
-    json_decref(value);
+    *data = out->data;
+    *len = out->len;
     return rc;
 }
 
@@ -249,46 +224,52 @@ static int text_record(struct input *in, const uint8_t *line, size_t len,
 
 /* ---- JSON ---------------------------------------------------------------------------------- */
 
-static const char *const record_members[] = {
-    "topic",       "partition",     "offset",          "timestamp",
-    "key",         "key_base64",    "value",           "value_base64",
-    "headers",     "key_schema_id", "value_schema_id", "key_error",
-    "value_error", "key_message",   "value_message",   NULL};
+static const char *const record_members[] = {"topic",
+                                             "partition",
+                                             "offset",
+                                             "timestamp",
+                                             "key",
+                                             "key_base64",
+                                             "value",
+                                             "value_base64",
+                                             "headers",
+                                             "key_schema_id",
+                                             "value_schema_id",
+                                             "key_error",
+                                             "value_error",
+                                             "key_message",
+                                             "value_message",
+                                             "key_schema_guid",
+                                             "value_schema_guid",
+                                             NULL};
 static const char *const header_members[] = {"name", "name_base64", "value", "value_base64", NULL};
 
 /* Refuse unknown members, so that a misspelled one is not silently ignored. */
-static int members_check(json_t *object, const char *const *known, struct sti_err *err)
+static int members_check(const struct jnode *object, const char *const *known, struct sti_err *err)
 {
-    const char *name;
-    json_t *value;
-
-    json_object_foreach(object, name, value)
-    {
+    JNODE_EACH_NAME (name, object) {
         const char *const *at = known;
-        while (*at != NULL && strcmp(*at, name) != 0) {
+        while (*at != NULL && !jnode_is_text(name, *at, strlen(*at))) {
             at++;
         }
 
         if (*at == NULL) {
             return sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                               "unknown member \"%.40s\": expected an object as `consume --format "
+                               "unknown member \"%.*s\": expected an object as `consume --format "
                                "json` prints it, such as {\"key\":\"k\",\"value\":\"v\"}",
-                               name);
+                               (int)MIN(name->len, 40), name->text);
         }
     }
 
     return STI_OK;
 }
 
-/* Get the bytes of the member `name` (a string or null), or of NAME_base64. */
-static int json_bytes(struct input *in, const json_t *object, const char *name, const void **data,
-                      size_t *len, struct sti_err *err)
+/* Get the bytes of the member `name` (a string or null), or of `other`, in Base64. */
+static int json_bytes(struct input *in, const struct jnode *object, const char *name,
+                      const char *other, const void **data, size_t *len, struct sti_err *err)
 {
-    char other[32];
-
-    (void)snprintf(other, sizeof other, "%s_base64", name);
-    const json_t *text = json_object_get(object, name), *encoded = json_object_get(object, other);
-    const json_t *given = text != NULL ? text : encoded;
+    const struct jnode *text = jnode_get(object, name), *encoded = jnode_get(object, other);
+    const struct jnode *given = text != NULL ? text : encoded;
     *data = NULL;
     *len = 0;
 
@@ -296,16 +277,16 @@ static int json_bytes(struct input *in, const json_t *object, const char *name, 
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "expected either \"%s\" or \"%s\"", name,
                            other);
     }
-    if (json_is_null(given)) {
+    if (given->kind == JNODE_NULL) {
         return STI_OK;
     }
-    if (!json_is_string(given)) {
+    if (given->kind != JNODE_STRING) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "\"%s\" must be a string or null",
                            text != NULL ? name : other);
     }
 
-    *data = json_string_value(given);
-    *len = json_string_length(given);
+    *data = given->text;
+    *len = given->len;
     if (encoded != NULL) { /* in->bytes is as long as the line, so it fits */
         uint8_t *to = in->bytes + in->bytes_len;
         if (!sti_base64_decode(to, len, *data, *len)) {
@@ -318,35 +299,37 @@ static int json_bytes(struct input *in, const json_t *object, const char *name, 
     return STI_OK;
 }
 
-/* Set the record's own headers, followed by those of --header. */
-static int json_headers(struct input *in, const json_t *array, struct sti_producer_record *record,
-                        struct sti_err *err)
+/* Read the line's own headers. There is room for those of schema ids and of --header after them. */
+static int json_headers(struct input *in, const struct jnode *array, struct sti_err *err)
 {
-    size_t own = json_array_size(array), more = in->options->header_count;
-    if (array != NULL && !json_is_array(array)) {
+    size_t own = array != NULL ? array->count : 0;
+    if (array != NULL && array->kind != JNODE_ARRAY) {
         return sti_err_set(
             err, STI_E_INVALID_ARGUMENT,
             "\"headers\" must be an array such as [{\"name\":\"h\",\"value\":\"v\"}]");
     }
 
-    in->headers = calloc(own + more + 1, sizeof *in->headers);
+    in->headers = calloc(own + INPUT_PARTS + in->options->header_count, sizeof *in->headers);
     if (in->headers == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for %zu headers", own);
     }
 
-    for (size_t i = 0; i < own; i++) {
-        json_t *object = json_array_get(array, i);
+    if (array == NULL) {
+        return STI_OK;
+    }
+
+    JNODE_EACH_ITEM (object, array) {
         const void *name, *value;
         size_t name_len, value_len;
 
-        int rc = json_is_object(object)
+        int rc = object->kind == JNODE_OBJECT
                      ? members_check(object, header_members, err)
                      : sti_err_set(err, STI_E_INVALID_ARGUMENT, "a header must be an object");
         if (rc == STI_OK) {
-            rc = json_bytes(in, object, "name", &name, &name_len, err);
+            rc = json_bytes(in, object, "name", "name_base64", &name, &name_len, err);
         }
         if (rc == STI_OK) {
-            rc = json_bytes(in, object, "value", &value, &value_len, err);
+            rc = json_bytes(in, object, "value", "value_base64", &value, &value_len, err);
         }
         if (rc == STI_OK && name == NULL) {
             rc = sti_err_set(err, STI_E_INVALID_ARGUMENT, "the name of a header is null");
@@ -356,142 +339,170 @@ static int json_headers(struct input *in, const json_t *array, struct sti_produc
             return rc;
         }
 
-        in->headers[i] = (struct sti_record_header){.name = name,
-                                                    .value = value,
-                                                    .name_len = (uint32_t)name_len,
-                                                    .value_len = (uint32_t)value_len};
+        in->headers[in->header_count++] =
+            (struct sti_record_header){.name = name,
+                                       .value = value,
+                                       .name_len = (uint32_t)name_len,
+                                       .value_len = (uint32_t)value_len};
     }
-
-    if (more > 0) {
-        memcpy(in->headers + own, in->options->headers, more * sizeof *in->headers);
-    }
-
-    record->headers = in->headers;
-    record->header_count = own + more;
     return STI_OK;
 }
 
 /* Get an integer member in [min, max]. *out is unchanged if the member is missing. */
-static int json_number(const json_t *object, const char *name, int64_t min, int64_t max,
+static int json_number(const struct jnode *object, const char *name, int64_t min, int64_t max,
                        int64_t *out, struct sti_err *err)
 {
-    const json_t *number = json_object_get(object, name);
+    const struct jnode *number = jnode_get(object, name);
     if (number == NULL) {
         return STI_OK;
     }
 
-    *out = json_integer_value(number);
-    if (json_is_integer(number) && *out >= min && *out <= max) {
+    struct number parsed;
+    if (number->kind == JNODE_NUMBER && number_parse(number->text, number->len, &parsed) &&
+        parsed.is_plain && number_to_int64(&parsed, out) && *out >= min && *out <= max) {
         return STI_OK;
     }
     return sti_err_set(err, STI_E_INVALID_ARGUMENT, "\"%s\" must be a whole number%s", name,
                        min == 0 ? " from 0" : "");
 }
 
-/* Return the position after the JSON string that begins at `pos`. The line is valid JSON. */
-static size_t string_end(const uint8_t *line, size_t pos)
+/* Get the schema that a line names for a part. It stays zero if there is none. */
+static int json_id(const struct jnode *line, enum input_part part, struct sti_schema_id *out,
+                   struct sti_err *err)
 {
-    for (pos++; line[pos] != '"'; pos++) {
-        pos += line[pos] == '\\';
+    const struct jnode *guid = jnode_get(line, parts[part].schema_guid);
+    int64_t number = 0;
+
+    int rc = json_number(line, parts[part].schema_id, 1, INT32_MAX, &number, err);
+    *out = (struct sti_schema_id){.number = (uint32_t)number};
+    if (rc != STI_OK || guid == NULL) {
+        return rc;
     }
-    return pos + 1;
+
+    if (number != 0 || guid->kind != JNODE_STRING ||
+        !serde_guid_parse(guid->text, guid->len, out)) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "\"%s\" must be a GUID, and stands in the place of \"%s\"",
+                           parts[part].schema_guid, parts[part].schema_id);
+    }
+    return STI_OK;
 }
 
-/* Find the text of a member of the line. It stays NULL if the name is written with escapes. */
-static void member_text_find(const struct input *in, const char *name, struct registry_value *out)
+/* Find the header that names the schema of a part. Only the last one counts, unless it is null. */
+static struct sti_record_header *id_header_find(const struct input *in, enum input_part part)
 {
-    const uint8_t *line = in->line;
-    size_t name_len = strlen(name), start = 0;
-    bool is_wanted = false; /* the last string was the name */
-    int depth = 0;
+    const char *name = serde_id_headers[part];
 
-    for (size_t pos = 0; pos < in->line_len; pos++) {
-        if (line[pos] == '"') {
-            size_t end = string_end(line, pos);
-            is_wanted = end - pos == name_len + 2 && memcmp(line + pos + 1, name, name_len) == 0;
-            pos = end - 1;
-        } else if (depth == 1 && line[pos] == ':' && is_wanted) {
-            start = pos + 1;
-        } else if (depth == 1 && start > 0 && (line[pos] == ',' || line[pos] == '}')) {
-            out->text = line + start;
-            out->text_len = pos - start;
-            return;
-        } else if (line[pos] == '{' || line[pos] == '[') {
-            depth++;
-        } else if (line[pos] == '}' || line[pos] == ']') {
-            depth--;
+    for (size_t i = in->header_count; i > 0; i--) {
+        struct sti_record_header *header = &in->headers[i - 1];
+        if (header->name_len == strlen(name) && memcmp(header->name, name, header->name_len) == 0) {
+            return header->value != NULL ? header : NULL;
         }
     }
+    return NULL;
+}
+
+/* Encode a part. Its id goes into a header if it is a GUID, or if the line has such a header. That
+ * header would otherwise name another schema than the new payload has. */
+static int json_encode(struct input *in, enum input_part part, const struct serde_value *value,
+                       const void **data, size_t *len, struct sti_err *err)
+{
+    struct sti_record_header *header = id_header_find(in, part);
+    struct buffer *out = &in->encoded[part], *named = &in->id_headers[part];
+
+    int rc = schema_load(in, part, &value->id, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    if (header == NULL && value->id.has_guid) {
+        header = &in->headers[in->header_count++];
+        header->name = serde_id_headers[part];
+        header->name_len = (uint32_t)strlen(serde_id_headers[part]);
+    }
+
+    rc = serde_encode(in->schemas[part], value, out, header != NULL ? named : NULL, err);
+    if (rc != STI_OK) {
+        return sti_err_wrap(err, rc, "%s",
+                            rc == STI_E_UNSUPPORTED ? parts[part].schema_id : parts[part].name);
+    }
+
+    if (header != NULL) {
+        header->value = named->data;
+        header->value_len = (uint32_t)named->len;
+    }
+    *data = out->data;
+    *len = out->len;
+    return STI_OK;
 }
 
 /* Get the key or the value of a JSON line. */
-static int json_part(struct input *in, enum input_part part, const void **data, size_t *len,
-                     struct sti_err *err)
+static int json_part(struct input *in, const struct jnode *line, enum input_part part,
+                     const void **data, size_t *len, struct sti_err *err)
 {
-    const json_t *line = in->document;
-    json_t *value = json_object_get(line, parts[part].name);
-    int64_t own_id = 0;
+    const char *name = parts[part].name, *base64 = parts[part].base64;
+    struct serde_value value = {.json = jnode_get(line, name)};
 
-    int rc = json_number(line, parts[part].schema_id, 1, INT32_MAX, &own_id, err);
+    int rc = json_id(line, part, &value.id, err);
     if (rc != STI_OK) {
         return rc;
     }
 
     /* A tombstone is sent unchanged, and so is what `consume` has not decoded. */
-    bool is_bytes = value == NULL || json_object_get(line, parts[part].base64) != NULL ||
-                    json_object_get(line, parts[part].error) != NULL;
-    bool is_kept =
-        own_id == 0 &&
-        (json_is_null(value) || (in->options->schema_ids[part] == 0 &&
-                                 is_encoded(json_string_value(value), json_string_length(value))));
-    if (is_bytes || is_kept) {
-        rc = json_bytes(in, line, parts[part].name, data, len, err);
-        if (rc != STI_OK || *data == NULL || is_encoded(*data, *len)) {
+    bool has_own_id = value.id.has_guid || value.id.number != 0;
+    bool has_option = in->options->schema_ids[part] != 0;
+    bool has_header = id_header_find(in, part) != NULL;
+    bool is_bytes = value.json == NULL || jnode_get(line, base64) != NULL ||
+                    jnode_get(line, parts[part].error) != NULL;
+    bool is_undecoded = !has_option && jnode_is(value.json, JNODE_STRING) &&
+                        (has_header || is_encoded(value.json->text, value.json->len));
+    if (is_bytes || (!has_own_id && (value.json->kind == JNODE_NULL || is_undecoded))) {
+        rc = json_bytes(in, line, name, base64, data, len, err);
+        if (rc != STI_OK || *data == NULL || has_header || is_encoded(*data, *len)) {
             return rc;
         }
     }
 
     /* The option wins, because the line may have the id of another registry. */
-    uint32_t id = (uint32_t)own_id;
-    if (id == 0 || in->options->schema_ids[part] != 0) {
-        rc = schema_of(in, part, &id, err);
-    }
-    if (rc != STI_OK) {
-        return rc;
-    }
-    if (id == 0) {
-        return is_bytes ? STI_OK : json_bytes(in, line, parts[part].name, data, len, err);
+    if (!has_own_id || has_option) {
+        value.id = (struct sti_schema_id){0};
+        rc = schema_of(in, part, &value.id.number, err);
+        if (rc != STI_OK) {
+            return rc;
+        }
+        if (value.id.number == 0) {
+            return is_bytes ? STI_OK : json_bytes(in, line, name, base64, data, len, err);
+        }
     }
     if (is_bytes) {
-        rc = sti_err_set(err, STI_E_INVALID_ARGUMENT, "the %s is bytes without a schema id",
-                         parts[part].name);
+        rc = sti_err_set(err, STI_E_INVALID_ARGUMENT, "the %s is bytes without a schema id", name);
         return schema_explain(in, part, rc, err);
     }
 
-    const json_t *message = json_object_get(line, parts[part].message);
-    if (message != NULL && !json_is_string(message)) {
+    const struct jnode *message = jnode_get(line, parts[part].message);
+    if (message != NULL && message->kind != JNODE_STRING) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "\"%s\" must be a string",
                            parts[part].message);
     }
 
-    struct registry_value given = {
-        .schema_id = id, .message = json_string_value(message), .json = value};
-    member_text_find(in, parts[part].name, &given);
-    rc = json_encode(in, part, &given, data, len, err);
-    return own_id != 0 ? rc : schema_explain(in, part, rc, err);
+    char *copy = message != NULL ? xcheck(strndup(message->text, message->len)) : NULL;
+    value.message = copy;
+    rc = json_encode(in, part, &value, data, len, err);
+    free(copy);
+    return has_own_id ? rc : schema_explain(in, part, rc, err);
 }
 
 /* Return true if the object is the summary that `consume --json` prints last. */
-static bool is_summary(const json_t *object)
+static bool is_summary(const struct jnode *object)
 {
     static const char *const numbers[] = {"records",       "bytes",    "seconds",
                                           "records_per_s", "mb_per_s", "errors"};
     size_t count = sizeof numbers / sizeof *numbers;
 
-    bool is_it = json_object_size(object) == count + 1 &&
-                 json_is_object(json_object_get(object, "latency_ms"));
+    bool is_it =
+        object->count == count + 1 && jnode_is(jnode_get(object, "latency_ms"), JNODE_OBJECT);
     for (size_t i = 0; is_it && i < count; i++) {
-        is_it = json_is_number(json_object_get(object, numbers[i]));
+        is_it = jnode_is(jnode_get(object, numbers[i]), JNODE_NUMBER);
     }
     return is_it;
 }
@@ -500,35 +511,39 @@ static bool is_summary(const json_t *object)
 static int json_record(struct input *in, const uint8_t *line, size_t len,
                        struct sti_producer_record *record, struct sti_err *err)
 {
-    json_error_t why;
     int64_t partition = STI_PARTITION_ANY;
-    const char *text = (const char *)line;
-    json_t *o = json_parse(&text, &len, 0, &why);
+    const char *text = (const char *)line, *refusal = sti_text_start(&text, &len);
+    const struct jnode *o =
+        refusal == NULL ? jtree_parse(&in->tree, text, len, JTREE_STRICT) : NULL;
 
-    in->document = o;
-    in->line = (const uint8_t *)text;
-    in->line_len = len;
     in->bytes = malloc(len + 1);
     if (in->bytes == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for %zu bytes", len);
     }
-    if (!json_is_object(o)) {
+    if (!jnode_is(o, JNODE_OBJECT)) {
+        refusal = refusal != NULL ? refusal : in->tree.error;
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "expected a JSON object in one line: %.120s",
-                           o == NULL ? why.text : "found an array");
+                           o == NULL ? refusal : "found another value");
     }
 
     int rc = is_summary(o) ? STI_E_WOULD_BLOCK : members_check(o, record_members, err);
-    if (rc == STI_OK && (json_object_get(o, "key") != NULL ||
-                         json_object_get(o, "key_base64") != NULL)) { /* a missing key is null */
-        rc = json_part(in, INPUT_KEY, &record->key, &record->key_len, err);
+    if (rc == STI_OK) {
+        rc = json_headers(in, jnode_get(o, "headers"), err);
+    }
+    if (rc == STI_OK && (jnode_get(o, "key") != NULL ||
+                         jnode_get(o, "key_base64") != NULL)) { /* a missing key is null */
+        rc = json_part(in, o, INPUT_KEY, &record->key, &record->key_len, err);
     }
     if (rc == STI_OK) {
-        rc = json_part(in, INPUT_VALUE, &record->value, &record->value_len, err);
+        rc = json_part(in, o, INPUT_VALUE, &record->value, &record->value_len, err);
     }
-    if (rc == STI_OK) {
-        rc = json_headers(in, json_object_get(o, "headers"), record, err);
+
+    for (size_t i = 0; rc == STI_OK && i < in->options->header_count; i++) {
+        in->headers[in->header_count++] = in->options->headers[i];
     }
+    record->headers = in->headers;
+    record->header_count = in->header_count;
 
     if (rc == STI_OK) {
         rc = json_number(o, "timestamp", INT64_MIN, INT64_MAX, &record->timestamp_ms, err);

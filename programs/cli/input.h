@@ -14,16 +14,13 @@
 #ifndef STREAMIT_CLI_INPUT_H
 #define STREAMIT_CLI_INPUT_H
 
-#include <jansson.h>
-
-#include "lib/base/buffer.h"
+#include "lib/serde/serde.h"
 #include "lines.h"
-#include "registry/registry.h"
 #include "streamit/client.h"
 
 enum input_form { INPUT_LINES, INPUT_JSON, INPUT_WHOLE };
 
-enum input_part { INPUT_KEY, INPUT_VALUE, INPUT_PARTS };
+enum input_part { INPUT_KEY = SUBJECT_KEY, INPUT_VALUE = SUBJECT_VALUE, INPUT_PARTS };
 
 struct input_options {
     const char *path; /* "-": standard input */
@@ -40,9 +37,9 @@ struct input_options {
 
     /* A part with a schema id is JSON, and is encoded with it. A JSON line may have its own ids. */
     uint32_t schema_ids[INPUT_PARTS]; /* 0: none */
-    /* Like registry_module.encode. It is needed if there are ids, and gets `arg`. */
-    int (*encode)(void *arg, const struct registry_value *value, struct buffer *out,
-                  struct sti_err *err);
+    /* Like registry_module.find. It is needed if there are ids, and gets `arg`. */
+    int (*get_schema)(void *arg, const struct sti_schema_id *id, struct serde_schema **out,
+                      struct sti_err *err);
     /* Optional. Get the id of the topic's schema for a part, or 0 if it has none. It is called once,
      * for the first key or value that has no id, and an error ends the input. */
     int (*find_schema)(void *arg, enum input_part part, uint32_t *id, struct sti_err *err);
@@ -53,13 +50,14 @@ struct input {
     const struct input_options *options; /* borrowed */
     struct lines lines;
     size_t record_max;
-    const uint8_t *line; /* the text of `document` */
-    size_t line_len;
-    json_t *document; /* the last record points into this, `headers` and `bytes` */
+    struct jtree tree; /* the last record points into this, `headers` and `bytes` */
     struct sti_record_header *headers;
+    size_t header_count;
     uint8_t *bytes; /* decoded from Base64 */
     size_t bytes_len;
-    struct buffer encoded[INPUT_PARTS];
+    struct buffer encoded[INPUT_PARTS], id_headers[INPUT_PARTS];
+    struct serde_schema *schemas[INPUT_PARTS]; /* the last that was used, and its id */
+    struct sti_schema_id used_ids[INPUT_PARTS];
     bool has_asked[INPUT_PARTS]; /* find_schema */
     uint32_t found_ids[INPUT_PARTS];
     bool is_plain;        /* no part of a line of text has a schema */
@@ -74,7 +72,7 @@ int input_open(struct input *input, const struct input_options *options, size_t 
 /* Get the next record, which is borrowed until the next call. Its partition is STI_PARTITION_ANY
  * unless keep_partitions is set.
  * @return as lines_next; STI_E_WOULD_BLOCK also for a line without a record;
- * STI_E_INVALID_ARGUMENT (malformed); the errors of find_schema and encode */
+ * STI_E_INVALID_ARGUMENT (malformed); the errors of find_schema and get_schema */
 int input_next(struct input *input, struct sti_producer_record *record, struct sti_err *err);
 /* Close the input and free its memory. */
 void input_close(struct input *input);

@@ -2,15 +2,13 @@
  *
  * A failure is cached for RETRY_MS. After a slow failure of the registry, no id is fetched for
  * PAUSE_MS, so that records with many ids do not each wait for a timeout. A full cache is
- * emptied. One lock is held for the whole decoding of a record.
+ * emptied. A schema that is in use stays alive by its references.
  */
 #include "registry.h"
 
 #include <search.h>
 
 #include "lib/base/xalloc.h"
-#include "lib/serde/decoding.h"
-#include "lib/serde/protobuf/protobuf.h"
 #include "rest.h"
 
 enum {
@@ -23,21 +21,16 @@ enum {
     PAUSE_MS = 60000
 };
 
-enum schema_kind { SCHEMA_FAILED, SCHEMA_AVRO, SCHEMA_JSON, SCHEMA_PROTOBUF };
-
 struct schema {
-    uint32_t id;
-    enum schema_kind kind;
-    struct writer_schema *avro;
-    struct proto_schema *protobuf;
-    char json_type[16]; /* the `type` at the top of a JSON Schema, if that is one word */
+    struct sti_schema_id id;
+    struct serde_schema *parsed; /* NULL: there was a failure */
     struct sti_err failure;
     int64_t retry_at_ms;
 };
 
 struct registry {
     struct registry_config config;
-    pthread_mutex_t mu; /* protects the fields below, and libavro */
+    pthread_mutex_t mu; /* protects the fields below */
     struct rest rest;
     void *cache; /* a tree of struct schema, for tsearch */
     size_t cache_bytes;
@@ -51,7 +44,7 @@ struct fetch {
     int64_t deadline_ms;
     size_t bytes;
     json_t *paths; /* an object whose names are the references that were requested */
-    json_t *texts; /* for writer_schema_new or proto_schema_new */
+    json_t *texts; /* for serde_schema_new */
     bool is_protobuf;
 };
 
@@ -81,8 +74,18 @@ static int document_get(struct fetch *fetch, const char *path, json_t **out, str
     return STI_OK;
 }
 
-static int texts_collect(struct fetch *fetch, const json_t *document, json_int_t id,
-                         struct sti_err *err);
+static int id_document_get(struct fetch *fetch, const struct sti_schema_id *id, const char *query,
+                           json_t **out, struct sti_err *err)
+{
+    char text[STI_GUID_TEXT_SIZE], path[96];
+
+    (void)snprintf(path, sizeof path, "schemas/%s/%s%s", id->has_guid ? "guids" : "ids",
+                   sti_schema_id_format(id, text), query);
+    return document_get(fetch, path, out, err);
+}
+
+static int texts_collect(struct fetch *fetch, const json_t *document,
+                         const struct sti_schema_id *id, struct sti_err *err);
 
 static int reference_collect(struct fetch *fetch, const json_t *reference, struct sti_err *err)
 {
@@ -115,7 +118,8 @@ static int reference_collect(struct fetch *fetch, const json_t *reference, struc
     json_t *document;
     int rc = document_get(fetch, path, &document, err);
     if (rc == STI_OK) {
-        rc = texts_collect(fetch, document, json_integer_value(json_object_get(document, "id")),
+        json_int_t number = json_integer_value(json_object_get(document, "id"));
+        rc = texts_collect(fetch, document, &(struct sti_schema_id){.number = (uint32_t)number},
                            err);
     }
 
@@ -125,8 +129,8 @@ static int reference_collect(struct fetch *fetch, const json_t *reference, struc
 }
 
 /* Append the schemas that a document refers to, and then its own. */
-static int texts_collect(struct fetch *fetch, const json_t *document, json_int_t id,
-                         struct sti_err *err)
+static int texts_collect(struct fetch *fetch, const json_t *document,
+                         const struct sti_schema_id *id, struct sti_err *err)
 {
     const json_t *references = json_object_get(document, "references");
 
@@ -141,9 +145,7 @@ static int texts_collect(struct fetch *fetch, const json_t *document, json_int_t
     json_t *serialized = NULL;
     int rc = STI_OK;
     if (fetch->is_protobuf) {
-        char path[64];
-        (void)snprintf(path, sizeof path, "schemas/ids/%lld?format=serialized", id);
-        rc = document_get(fetch, path, &serialized, err);
+        rc = id_document_get(fetch, id, "?format=serialized", &serialized, err);
 
         /* Karapace 6.2 fails for a schema that uses a type of a reference. Its records are still
          * easier to read by field numbers than as bytes. */
@@ -170,47 +172,30 @@ static int schema_fill(struct fetch *fetch, const json_t *document, struct schem
         type = "AVRO";
     }
 
-    if (strcmp(type, "JSON") == 0) {
-        json_t *parsed =
-            json_loads(json_string_value(json_object_get(document, "schema")), 0, NULL);
-        const char *word = json_string_value(json_object_get(parsed, "type"));
-
-        /* Before draft 2019-09, a reference replaces the keywords beside it. */
-        if (word != NULL && json_object_get(parsed, "$ref") == NULL) {
-            (void)snprintf(schema->json_type, sizeof schema->json_type, "%.15s", word);
-        }
-        json_decref(parsed);
-        schema->kind = SCHEMA_JSON;
-        return STI_OK;
-    }
-
+    /* The references of a JSON Schema are not needed, because records are not validated. */
+    int rc = STI_OK;
     fetch->is_protobuf = strcmp(type, "PROTOBUF") == 0;
-    if (!fetch->is_protobuf && strcmp(type, "AVRO") != 0) {
-        return sti_err_set(&schema->failure, STI_E_INVALID_ARGUMENT, "unknown schema type %.40s",
-                           type);
+    if (fetch->is_protobuf || strcmp(type, "AVRO") == 0) {
+        rc = texts_collect(fetch, document, &schema->id, &schema->failure);
+    } else if (json_array_append(fetch->texts, json_object_get(document, "schema")) != 0) {
+        xalloc_fail();
     }
-
-    int rc = texts_collect(fetch, document, schema->id, &schema->failure);
+    if (rc == STI_OK) {
+        rc = serde_schema_new(type, fetch->texts, &schema->parsed, &schema->failure);
+    }
     if (rc != STI_OK) {
         return rc;
     }
 
-    if (fetch->is_protobuf) {
-        rc = proto_schema_new(fetch->texts, &schema->protobuf, &fetch->bytes, &schema->failure);
-        if (rc == STI_OK && proto_root(schema->protobuf) == NULL) {
-            fprintf(stderr,
-                    "warning: schema %u: the registry sends no Protobuf descriptor, so fields have "
-                    "numbers instead of names, and their types are guessed\n",
-                    schema->id);
-        }
-    } else {
-        rc = writer_schema_new(fetch->texts, &schema->avro, &schema->failure);
+    if (schema->parsed->lacks_names) {
+        char id[STI_GUID_TEXT_SIZE];
+        fprintf(stderr,
+                "warning: schema %s: the registry sends no Protobuf descriptor, so fields have "
+                "numbers instead of names, and their types are guessed\n",
+                sti_schema_id_format(&schema->id, id));
     }
-    if (rc == STI_OK) {
-        schema->kind = fetch->is_protobuf ? SCHEMA_PROTOBUF : SCHEMA_AVRO;
-        fetch->registry->cache_bytes += fetch->bytes;
-    }
-    return rc;
+    fetch->registry->cache_bytes += schema->parsed->bytes;
+    return STI_OK;
 }
 
 static void schema_fetch(struct registry *registry, struct schema *schema)
@@ -225,11 +210,8 @@ static void schema_fetch(struct registry *registry, struct schema *schema)
                           .deadline_ms = start_ms + registry->config.timeout_ms,
                           .paths = xcheck(json_object()),
                           .texts = xcheck(json_array())};
-    char path[32];
-    (void)snprintf(path, sizeof path, "schemas/ids/%u", schema->id);
-
     json_t *document;
-    int rc = document_get(&fetch, path, &document, &schema->failure);
+    int rc = id_document_get(&fetch, &schema->id, "", &document, &schema->failure);
     if (rc == STI_OK) {
         rc = schema_fill(&fetch, document, schema);
     }
@@ -251,23 +233,22 @@ static void schema_fetch(struct registry *registry, struct schema *schema)
 static int schema_compare(const void *left, const void *right)
 {
     const struct schema *a = left, *b = right;
-    return (a->id > b->id) - (a->id < b->id);
+    return serde_id_compare(&a->id, &b->id);
 }
 
 static void schema_free(void *arg)
 {
     struct schema *schema = arg;
 
-    writer_schema_free(schema->avro);
-    proto_schema_free(schema->protobuf);
+    serde_schema_unref(schema->parsed);
     free(schema);
 }
 
 /* Find or add an entry. It is valid until the next call. */
-static struct schema *cache_get(struct registry *registry, uint32_t id)
+static struct schema *cache_get(struct registry *registry, const struct sti_schema_id *id)
 {
-    struct schema **found = tfind(&(struct schema){.id = id}, &registry->cache, schema_compare);
-    if (found != NULL && (*found)->kind != SCHEMA_FAILED) {
+    struct schema **found = tfind(&(struct schema){.id = *id}, &registry->cache, schema_compare);
+    if (found != NULL && (*found)->parsed != NULL) {
         return *found;
     }
 
@@ -281,123 +262,33 @@ static struct schema *cache_get(struct registry *registry, uint32_t id)
     }
 
     struct schema *schema = xcalloc(1, sizeof *schema);
-    schema->id = id;
+    schema->id = *id;
     (void)xcheck(tsearch(schema, &registry->cache, schema_compare));
     registry->cache_bytes += sizeof *schema;
     return schema;
 }
 
-/* Like cache_get, but it fetches a schema that is missing. */
-static const struct schema *schema_get(struct registry *registry, uint32_t id)
-{
-    struct schema *schema = cache_get(registry, id);
-    if (schema->kind == SCHEMA_FAILED && rest_now_ms() >= schema->retry_at_ms) {
-        schema_fetch(registry, schema);
-    }
-    return schema;
-}
-
 /* ---- the interface -------------------------------------------------------------------------- */
 
-static int registry_decode(struct registry *registry, uint32_t id, const uint8_t *data, size_t len,
-                           struct buffer *json, struct sti_err *err)
+static int registry_find(struct registry *registry, const struct sti_schema_id *id,
+                         struct serde_schema **out, struct sti_err *err)
 {
-    pthread_mutex_lock(&registry->mu);
-
-    const struct schema *schema = schema_get(registry, id);
-    struct decoding dec = decoding_begin(data, len, json);
-    if (schema->kind == SCHEMA_AVRO) {
-        decode_avro(&dec, schema->avro);
-    } else if (schema->kind == SCHEMA_JSON) {
-        decode_json(&dec);
-    } else if (schema->kind == SCHEMA_PROTOBUF) {
-        decode_protobuf(&dec, schema->protobuf);
-    }
-
     int rc = STI_OK;
-    const char *reason = schema->kind == SCHEMA_FAILED ? schema->failure.msg : decoding_end(&dec);
-    if (reason != NULL) {
-        int code = schema->kind == SCHEMA_FAILED ? schema->failure.code : STI_E_INVALID_ARGUMENT;
-        rc = sti_err_set(err, code, "schema %u: %.225s", id, reason);
+
+    pthread_mutex_lock(&registry->mu);
+    struct schema *schema = cache_get(registry, id);
+    if (schema->parsed == NULL && rest_now_ms() >= schema->retry_at_ms) {
+        schema_fetch(registry, schema);
     }
 
+    *out = schema->parsed != NULL ? serde_schema_ref(schema->parsed) : NULL;
+    if (*out == NULL) {
+        char text[STI_GUID_TEXT_SIZE];
+        rc = sti_err_set(err, schema->failure.code, "schema %s: %s", sti_schema_id_format(id, text),
+                         schema->failure.msg);
+    }
     pthread_mutex_unlock(&registry->mu);
     return rc;
-}
-
-static char *registry_message_name(struct registry *registry, uint32_t id, const uint8_t *data,
-                                   size_t len)
-{
-    const char *name = NULL;
-
-    pthread_mutex_lock(&registry->mu);
-    const struct schema *schema = schema_get(registry, id);
-    if (schema->kind == SCHEMA_PROTOBUF && len > 0 && data[0] != 0) {
-        struct decoding dec = decoding_begin(data, len, NULL);
-        name = decode_protobuf_name(&dec, schema->protobuf);
-    }
-
-    char *copy = name != NULL ? xstrdup(name) : NULL;
-    pthread_mutex_unlock(&registry->mu);
-    return copy;
-}
-
-/* Append JSON without its white space. */
-/* True unless a value has another type than the top of its JSON Schema names. */
-static bool has_json_type(const json_t *value, const char *type)
-{
-    static const char *const words[] = {
-        [JSON_OBJECT] = "object",  [JSON_ARRAY] = "array", [JSON_STRING] = "string",
-        [JSON_INTEGER] = "number", [JSON_REAL] = "number", [JSON_TRUE] = "boolean",
-        [JSON_FALSE] = "boolean",  [JSON_NULL] = "null"};
-
-    return type[0] == '\0' ||
-           strcmp(words[json_typeof(value)], strcmp(type, "integer") == 0 ? "number" : type) == 0;
-}
-
-static int encode_json(const struct registry_value *value, struct buffer *out, struct sti_err *err)
-{
-    char *dumped = NULL;
-    struct decoding dec = decoding_begin(value->text, value->text_len, out);
-
-    if (value->text == NULL) {
-        dumped = xcheck(json_dumps(value->json, JSON_ENCODE_ANY));
-        dec = decoding_begin((const uint8_t *)dumped, strlen(dumped), out);
-    }
-    if (decoding_ok(&dec)) {
-        decode_json(&dec);
-    }
-    free(dumped);
-
-    const char *reason = decoding_end(&dec);
-    return reason == NULL ? STI_OK : sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s", reason);
-}
-
-static int registry_encode(struct registry *registry, const struct registry_value *value,
-                           struct buffer *out, struct sti_err *err)
-{
-    int rc;
-
-    buffer_put8(out, 0);
-    buffer_put32(out, value->schema_id);
-
-    pthread_mutex_lock(&registry->mu);
-    const struct schema *schema = schema_get(registry, value->schema_id);
-    if (schema->kind == SCHEMA_FAILED) {
-        rc = sti_err_set(err, schema->failure.code, "%s", schema->failure.msg);
-    } else if (schema->kind == SCHEMA_PROTOBUF) {
-        rc = encode_protobuf(schema->protobuf, value->message, value->json, out, err);
-    } else if (schema->kind == SCHEMA_AVRO) {
-        rc = encode_avro(schema->avro, value->json, out, err);
-    } else if (!has_json_type(value->json, schema->json_type)) {
-        rc = sti_err_set(err, STI_E_INVALID_ARGUMENT, "expected JSON of the type %s",
-                         schema->json_type);
-    } else {
-        rc = encode_json(value, out, err);
-    }
-    pthread_mutex_unlock(&registry->mu);
-
-    return rc == STI_OK ? rc : sti_err_wrap(err, rc, "schema %u", value->schema_id);
 }
 
 static int registry_latest(struct registry *registry, const char *subject, uint32_t *id,
@@ -485,8 +376,6 @@ static void registry_close(struct registry *registry)
 const struct registry_module registry_module = {.version = STREAMIT_VERSION,
                                                 .open = registry_open,
                                                 .close = registry_close,
-                                                .decode = registry_decode,
-                                                .message_name = registry_message_name,
-                                                .encode = registry_encode,
+                                                .find = registry_find,
                                                 .latest = registry_latest,
                                                 .call = registry_call};

@@ -1,7 +1,7 @@
 /* registry.h -- the interface of streamit-registry.so, the client of a schema registry.
  *
- * A command loads this module when it needs a registry, so that other commands need neither
- * libcurl nor libavro. It is no plugin: it works only with the command of the same version.
+ * A command loads this module when it needs a registry, so that other commands do not need
+ * libcurl. It is no plugin: it works only with the command of the same version.
  */
 #ifndef STREAMIT_CLI_REGISTRY_H
 #define STREAMIT_CLI_REGISTRY_H
@@ -9,8 +9,7 @@
 #include <jansson.h>
 #include <string.h>
 
-#include "lib/base/buffer.h"
-#include "streamit/status.h"
+#include "lib/serde/serde.h"
 
 struct registry;
 
@@ -38,17 +37,6 @@ struct registry_call {
     const json_t *body;  /* or NULL */
 };
 
-/* A key or value to encode. All members are borrowed. */
-struct registry_value {
-    uint32_t schema_id;
-    const char *message; /* the full name of a Protobuf message; NULL: the first of the schema */
-    json_t *json;
-
-    /* The text of `json`, or NULL. JSON Schema stores it, so that numbers keep their digits. */
-    const uint8_t *text;
-    size_t text_len;
-};
-
 /* @return what is wrong with the URL of a registry, as a constant; NULL if it is valid */
 static inline const char *registry_url_check(const char *url)
 {
@@ -67,20 +55,10 @@ struct registry_module {
     int (*open)(const struct registry_config *config, struct registry **out, struct sti_err *err);
     void (*close)(struct registry *registry);
 
-    /* Decode the bytes that follow a schema id into one line of JSON. It may wait for the registry.
-     * @param json  empty before the call; the caller frees its data, also after an error
+    /* Get a schema, for serde_schema_unref. It may wait for the registry.
      * @return STI_OK; STI_E_NOT_FOUND: no such id; or another error with the reason @thread any */
-    int (*decode)(struct registry *registry, uint32_t id, const uint8_t *data, size_t len,
-                  struct buffer *json, struct sti_err *err);
-
-    /* Name the Protobuf message in bytes that `decode` has accepted.
-     * @return the caller frees it; NULL for the first message, and for other formats @thread any */
-    char *(*message_name)(struct registry *registry, uint32_t id, const uint8_t *data, size_t len);
-
-    /* Append a zero, the schema id, and the value in the format of that schema. Of a JSON Schema,
-     * only the `type` at its top is checked. Otherwise like `decode`. */
-    int (*encode)(struct registry *registry, const struct registry_value *value, struct buffer *out,
-                  struct sti_err *err);
+    int (*find)(struct registry *registry, const struct sti_schema_id *id,
+                struct serde_schema **out, struct sti_err *err);
 
     /* Request the id of the latest version of a subject.
      * @return STI_OK, STI_E_NOT_FOUND, STI_E_UNAVAILABLE @thread any */
