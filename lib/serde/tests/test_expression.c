@@ -1,5 +1,4 @@
-/* test_expression.c -- runs the examples of tests/lib/filter_examples.txt, which explains its format.
- * tests/integration/test_console_filter.py runs the same ones in a browser. */
+/* test_expression.c -- runs the examples of tests/lib/filter_examples.txt, which explains its format. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stdio.h>
@@ -9,8 +8,8 @@
 #include <cmocka.h>
 
 #include "lib/base/xalloc.h"
-#include "programs/cli/expression.h"
-#include "programs/cli/json_text.h"
+#include "lib/serde/expression.h"
+#include "lib/serde/json_text.h"
 
 /* The record that the next examples are about. */
 struct example_record {
@@ -71,6 +70,7 @@ static const char *verdict_of(const char *filter, struct example_record *record,
     struct expression_input input = {.record = &headers, .load = part_load, .arg = record};
     bool matches = expression_matches(tree, &input);
 
+    expression_input_fini(&input);
     expression_free(tree);
     *position = 0;
     return matches ? "yes" : "no";
