@@ -1,6 +1,8 @@
-/* avro.h -- a parsed Avro schema. It has only what schema resolution needs; docs, logical types and
- * the values of defaults are in the stored text. The source of the rules is the Avro specification
- * 1.12: https://avro.apache.org/docs/1.12.0/specification/
+/* avro.h -- a parsed Avro schema, for the registry and for the codec in lib/serde/avro. The source
+ * of the rules is the Avro specification 1.12: https://avro.apache.org/docs/1.12.0/specification/
+ *
+ * The registry gets only what schema resolution needs. The members that are marked "for values" are
+ * zero unless the schema comes from avro_parse_for_values.
  */
 #ifndef SCHEMA_REGISTRY_AVRO_H
 #define SCHEMA_REGISTRY_AVRO_H
@@ -24,6 +26,37 @@ enum avro_kind {
     AVRO_UNION
 };
 
+enum avro_logical {
+    AVRO_PLAIN,
+    AVRO_DATE,
+    AVRO_TIME_MILLIS,
+    AVRO_TIME_MICROS,
+    AVRO_TIMESTAMP_MILLIS,
+    AVRO_TIMESTAMP_MICROS,
+    AVRO_TIMESTAMP_NANOS,
+    AVRO_LOCAL_MILLIS,
+    AVRO_LOCAL_MICROS,
+    AVRO_LOCAL_NANOS,
+    AVRO_UUID,
+    AVRO_DURATION,
+    AVRO_DECIMAL,
+    AVRO_BIG_DECIMAL,     /* bytes that contain the digits, and then the scale */
+    AVRO_VARIABLE_DECIMAL /* Debezium's record of the scale, and then the digits */
+};
+
+enum { AVRO_SCALE_MAX = 1000 };
+
+/* A field or a symbol, as values need it. */
+struct avro_member {
+    const char *name; /* first, so that sr_string_order sorts members */
+    size_t name_len;
+    size_t index;      /* in the order of the schema's text, which is that of the encoding */
+    const char *label; /* the name as a JSON string */
+    size_t label_len;
+    const struct avro_type *type; /* of a field */
+    const char *default_json;     /* of a field; NULL if it has none */
+};
+
 /* A sorted set of names. */
 struct avro_names {
     const char **names;
@@ -39,6 +72,7 @@ struct avro_field {
 
 struct avro_type {
     enum avro_kind kind;
+    enum avro_logical logical; /* for values */
     const char *full_name; /* of a type without a name: that of its kind, such as "array" */
 
     /* A record, enum or fixed. */
@@ -46,7 +80,11 @@ struct avro_type {
     struct avro_names aliases;      /* full names */
     const struct avro_type *before; /* the named type that the same text defines before this one */
 
-    size_t count; /* of fields or branches; the size of a fixed */
+    /* For values. */
+    const struct avro_member *members, *sorted_members; /* of a record or an enum */
+    int32_t scale, precision;                           /* of a decimal; precision 0: any */
+
+    size_t count; /* of fields, symbols or branches; the size of a fixed */
     union {
         struct avro_field *fields; /* sorted by name */
         const struct avro_type **branches;
@@ -67,8 +105,20 @@ struct avro_schema {
 
 bool avro_names_have(const struct avro_names *set, const char *name);
 
-/* The slot `can_read` of sr_avro. */
-int avro_can_read(const struct sr_schema *reader, const struct sr_schema *writer,
-                  struct sr_budget *budget, struct sr_messages *messages, struct sti_err *err);
+/* The slots `parse` and `free` of sr_avro. */
+int avro_parse(const struct sr_input *input, struct sr_budget *budget, struct sr_schema **out,
+               struct sti_err *err);
+void avro_free(struct sr_schema *schema);
+
+/* Like avro_parse, with all that is needed to read and write values. */
+int avro_parse_for_values(const struct sr_input *input, struct sr_budget *budget,
+                          struct sr_schema **out, struct sti_err *err);
+
+/* Give a complete type the logical type that its JSON names. One that is unknown or invalid is
+ * ignored, as the specification demands. */
+void avro_logical_parse(const json_t *json, struct avro_type *type);
+
+/* @return the name of a logical type; NULL for AVRO_PLAIN */
+const char *avro_logical_name(enum avro_logical logical);
 
 #endif

@@ -206,9 +206,17 @@ static bool compare_types(struct sr_comparison *comparison, const void *reader_t
                        kind_prefix(writer), writer->full_name, comparison->writer);
 }
 
-int avro_can_read(const struct sr_schema *reader, const struct sr_schema *writer,
+static int avro_can_read(const struct sr_schema *reader, const struct sr_schema *writer,
                   struct sr_budget *budget, struct sr_messages *messages, struct sti_err *err)
 {
     return sr_comparison_run(compare_types, ((const struct avro_schema *)reader)->root,
                              ((const struct avro_schema *)writer)->root, budget, messages, err);
 }
+
+const struct sr_format sr_avro = {
+    .name = "AVRO",
+    .parse = avro_parse,
+    .free = avro_free,
+    .same = sr_same_text,
+    .can_read = avro_can_read,
+};

@@ -46,6 +46,7 @@ struct parser {
     struct sr_work work;
     const struct sr_input *input;
     enum sr_json_style style;
+    bool for_values;
     struct sti_string text;
     json_t *defined, *referenced; /* tables from full names to types */
     const struct avro_type *last_named;
@@ -454,6 +455,71 @@ static void check_defaults(struct parser *parser)
     }
 }
 
+/* ---- what values need */
+
+/* Take back what was written since `start`. @return a copy of it, or NULL after an error */
+static const char *take_text(struct parser *parser, size_t start)
+{
+    if (parser->work.rc != STI_OK) {
+        return NULL;
+    }
+
+    size_t len = parser->text.len - start;
+    parser->text.len = start;
+    return sr_copy(&parser->work, parser->text.data + start, len);
+}
+
+/* List the members of a valid record or enum.
+ * @param list  its "fields" or "symbols" */
+static void list_members(struct parser *parser, const json_t *list, struct avro_type *type)
+{
+    struct sr_work *work = &parser->work;
+    struct avro_member *members = sr_alloc(work, type->count, sizeof *members);
+    struct avro_member *sorted = sr_alloc(work, type->count, sizeof *sorted);
+    size_t start = parser->text.len;
+
+    for (size_t i = 0; i < type->count && work->rc == STI_OK; i++) {
+        const json_t *json = json_array_get(list, i), *value = json_object_get(json, "default");
+        const char *name = sr_json_name(json_is_object(json) ? json_object_get(json, "name") : json);
+        struct avro_member *member = &members[i];
+
+        *member = (struct avro_member){.name_len = strlen(name), .index = i};
+        member->name = sr_copy(work, name, member->name_len);
+        sr_json_quote(work, &parser->text, name);
+        member->label_len = parser->text.len - start;
+        member->label = take_text(parser, start);
+
+        if (type->kind == AVRO_RECORD) {
+            const struct avro_field *field =
+                bsearch(&name, type->fields, type->count, sizeof *field, sr_string_order);
+            member->type = field->type;
+        }
+        if (value != NULL) {
+            sr_json_print(work, &parser->text, value, SR_JSON_AS_WRITTEN);
+            member->default_json = take_text(parser, start);
+        }
+        sorted[i] = *member;
+    }
+
+    if (work->rc == STI_OK) {
+        sort_names(sorted, type->count, sizeof *sorted);
+        type->members = members;
+        type->sorted_members = sorted;
+    }
+}
+
+/* Add what values need to a type that was parsed from `json`. */
+static void add_for_values(struct parser *parser, const json_t *json, struct avro_type *type)
+{
+    if (type->kind == AVRO_RECORD || type->kind == AVRO_ENUM) {
+        list_members(parser, json_object_get(json, type->kind == AVRO_ENUM ? "symbols" : "fields"),
+                     type);
+    }
+    if (parser->work.rc == STI_OK) {
+        avro_logical_parse(json, type);
+    }
+}
+
 /* ---- types */
 
 static void parse_order(struct parser *parser, const json_t *json, const struct sr_path *path)
@@ -565,6 +631,7 @@ static void parse_enum(struct parser *parser, const json_t *json, struct scope s
                   twice);
     }
     type->symbols = (struct avro_names){names, count};
+    type->count = count;
     put_attribute(parser, "symbols", symbols);
 
     /* Java's Avro ignores a default that is not a string, such as null. */
@@ -653,7 +720,7 @@ static const struct avro_type *parse_union(struct parser *parser, const json_t *
 }
 
 /* A primitive type as an object. Without further attributes, its stored text is only the name. */
-static void parse_primitive(struct parser *parser, const json_t *json, const char *name)
+static const struct avro_type *parse_primitive(struct parser *parser, const json_t *json, const char *name)
 {
     size_t start = parser->text.len;
 
@@ -664,6 +731,14 @@ static void parse_primitive(struct parser *parser, const json_t *json, const cha
         parser->text.len = start;
         put_quoted(parser, "", name);
     }
+
+    struct avro_type *type = parser->for_values ? sr_alloc(&parser->work, 1, sizeof *type) : NULL;
+    if (type == NULL) {
+        return find_primitive(name);
+    }
+    *type = *find_primitive(name);
+    add_for_values(parser, json, type);
+    return type;
 }
 
 static const struct avro_type *parse_object(struct parser *parser, const json_t *json,
@@ -688,8 +763,7 @@ static const struct avro_type *parse_object(struct parser *parser, const json_t 
         return NULL;
     }
     if (find_primitive(name) != NULL) {
-        parse_primitive(parser, json, name);
-        return find_primitive(name);
+        return parse_primitive(parser, json, name);
     }
 
     const struct complex_type *row = complex_types;
@@ -717,6 +791,9 @@ static const struct avro_type *parse_object(struct parser *parser, const json_t 
         return NULL;
     }
     row->parse(parser, json, scope, type);
+    if (parser->for_values) {
+        add_for_values(parser, json, type);
+    }
     put_properties(parser, json, type->kind == AVRO_ENUM ? enum_keys : type_keys);
     if (is_named) {
         parse_aliases(parser, json, scope, true, &type->aliases);
@@ -761,13 +838,14 @@ static void add_references(struct parser *parser)
     }
 }
 
-static int avro_parse(const struct sr_input *input, struct sr_budget *budget,
+static int parse(const struct sr_input *input, bool for_values, struct sr_budget *budget,
                       struct sr_schema **out, struct sti_err *err)
 {
     struct parser parser = {
         .work = {.budget = budget, .err = err},
         .input = input,
         .style = input->normalize ? SR_JSON_SORTED : SR_JSON_AS_WRITTEN,
+        .for_values = for_values,
         .defined = json_object(),
         .referenced = json_object(),
     };
@@ -802,18 +880,22 @@ static int avro_parse(const struct sr_input *input, struct sr_budget *budget,
     return STI_OK;
 }
 
-static void avro_free(struct sr_schema *schema)
+int avro_parse(const struct sr_input *input, struct sr_budget *budget, struct sr_schema **out,
+               struct sti_err *err)
+{
+    return parse(input, false, budget, out, err);
+}
+
+int avro_parse_for_values(const struct sr_input *input, struct sr_budget *budget,
+                          struct sr_schema **out, struct sti_err *err)
+{
+    return parse(input, true, budget, out, err);
+}
+
+void avro_free(struct sr_schema *schema)
 {
     if (schema != NULL) {
         struct sr_arena arena = ((struct avro_schema *)schema)->arena;
         sr_arena_free(&arena);
     }
 }
-
-const struct sr_format sr_avro = {
-    .name = "AVRO",
-    .parse = avro_parse,
-    .free = avro_free,
-    .same = sr_same_text,
-    .can_read = avro_can_read,
-};
