@@ -138,6 +138,7 @@ TEST_HOST = ("tests/lib/", "kernel/services/executor.h")
 EXCEPTIONS = {
     "bench/planner.c": {"broker"},  # it measures the planner alone
     "bench/storage.c": {"tests"},  # it measures an engine alone, on the host of the tests
+    "lib/serde/avro/internal.h": {"plugins/*"},  # it shares the parser of the schema registry
     "programs/mirror/source.c": {"plugins/*"},  # it reads librdkafka's properties as the forwarder does
     "tests/fuzz/fuzz_properties.c": {"plugins/*"},  # it calls the parser of a line directly
     "tests/fuzz/fuzz_http_listener.c": {"plugins/*"},  # it calls the checks of origin and host directly
@@ -154,7 +155,6 @@ LIBRARIES = [
     ),
     (re.compile(r"^grpc/"), ("plugins/*", "client", "bench", "tests")),  # bench: a bare server, as a limit
     (re.compile(r"^microhttpd\.h"), ("lib", "plugins/*", "programs/mirror", "bench")),
-    (re.compile(r"^avro\.h"), ("lib",)),
     (re.compile(r"^cjose/"), ("plugins/*",)),
     (re.compile(r"^curl/"), ("lib", "plugins/*", "bench")),
     (re.compile(r"^librdkafka/"), ("plugins/*", "programs/mirror", "bench", "tests")),

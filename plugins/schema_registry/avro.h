@@ -51,10 +51,11 @@ struct avro_member {
     const char *name; /* first, so that sr_string_order sorts members */
     size_t name_len;
     size_t index;      /* in the order of the schema's text, which is that of the encoding */
-    const char *label; /* the name as a JSON string */
+    const char *label; /* the JSON of a symbol; of a field, what precedes its value: ,"name": */
     size_t label_len;
     const struct avro_type *type; /* of a field */
     const char *default_json;     /* of a field; NULL if it has none */
+    const void *default_value;    /* what the codec has made of that */
 };
 
 /* A sorted set of names. */
@@ -81,8 +82,9 @@ struct avro_type {
     const struct avro_type *before; /* the named type that the same text defines before this one */
 
     /* For values. */
-    const struct avro_member *members, *sorted_members; /* of a record or an enum */
+    struct avro_member *members, *sorted_members; /* of a record or an enum */
     int32_t scale, precision;                           /* of a decimal; precision 0: any */
+    uint64_t shape; /* of a named type: a hash of all that decides how its values are read */
 
     size_t count; /* of fields, symbols or branches; the size of a fixed */
     union {

@@ -26,6 +26,9 @@ static const struct avro_type primitives[] = {
     {.kind = AVRO_BYTES, .full_name = "bytes"}, {.kind = AVRO_STRING, .full_name = "string"},
 };
 
+/* Stands for a name that two references define differently. */
+static const struct avro_type ambiguous;
+
 /* The standard attributes. Where one has no meaning, such as "doc" of an int, it is dropped. */
 #define TYPE_KEYS                                                                                  \
     "type", "name", "namespace", "doc", "aliases", "fields", "symbols", "size", "items", "values"
@@ -300,6 +303,13 @@ static const struct avro_type *parse_name(struct parser *parser, const char *nam
                   full_name);
         return NULL;
     }
+    if (type == &ambiguous) {
+        sr_refuse(&parser->work, scope.path,
+                  "the references define the type \"%.60s\" in different ways; let all of them "
+                  "use one version of it",
+                  full_name);
+        return NULL;
+    }
 
     put_quoted(parser, "", name[0] == '.' ? name : relative_name(type->full_name, scope.space));
     return type;
@@ -485,7 +495,8 @@ static void list_members(struct parser *parser, const json_t *list, struct avro_
 
         *member = (struct avro_member){.name_len = strlen(name), .index = i};
         member->name = sr_copy(work, name, member->name_len);
-        sr_json_quote(work, &parser->text, name);
+        put_quoted(parser, type->kind == AVRO_RECORD && i > 0 ? "," : "", name);
+        put(parser, type->kind == AVRO_RECORD ? ":" : "");
         member->label_len = parser->text.len - start;
         member->label = take_text(parser, start);
 
@@ -508,6 +519,40 @@ static void list_members(struct parser *parser, const json_t *list, struct avro_
     }
 }
 
+static uint64_t mix(uint64_t hash, uint64_t value)
+{
+    hash = (hash ^ value) * 0x9e3779b97f4a7c15u;
+    return hash ^ hash >> 32;
+}
+
+static uint64_t mix_name(uint64_t hash, const char *name)
+{
+    for (; *name != '\0'; name++) {
+        hash = mix(hash, (unsigned char)*name);
+    }
+    return mix(hash, 0);
+}
+
+/* Hash a type. A record that is not complete yet counts by its name. */
+static uint64_t shape_of(const struct avro_type *type, bool is_definition)
+{
+    if (type->name != NULL && !is_definition) {
+        return mix_name(type->shape, type->name);
+    }
+
+    uint64_t hash = mix(mix(type->kind + 1u, type->logical), (uint64_t)type->scale);
+    for (size_t i = 0; type->kind == AVRO_UNION && i < type->count; i++) {
+        hash = mix(hash, shape_of(type->branches[i], false));
+    }
+    for (size_t i = 0; type->members != NULL && i < type->count; i++) {
+        const struct avro_member *member = &type->members[i];
+        hash = mix_name(hash, member->name);
+        hash = mix(hash, member->type != NULL ? shape_of(member->type, false) : 0);
+    }
+    bool has_items = type->kind == AVRO_ARRAY || type->kind == AVRO_MAP;
+    return mix(hash, has_items ? shape_of(type->items, false) : type->count);
+}
+
 /* Add what values need to a type that was parsed from `json`. */
 static void add_for_values(struct parser *parser, const json_t *json, struct avro_type *type)
 {
@@ -517,6 +562,7 @@ static void add_for_values(struct parser *parser, const json_t *json, struct avr
     }
     if (parser->work.rc == STI_OK) {
         avro_logical_parse(json, type);
+        type->shape = type->name != NULL ? shape_of(type, true) : 0;
     }
 }
 
@@ -825,13 +871,19 @@ static const struct avro_type *parse_type(struct parser *parser, const json_t *j
     return parser->work.rc == STI_OK ? type : NULL;
 }
 
-/* Every named type of a reference can be used, whatever the name of the reference is. */
+/* Every named type of a reference can be used, whatever the name of the reference is. Several may
+ * define one type. If they differ, Avro's libraries disagree on which one counts, so no value is
+ * read with it. */
 static void add_references(struct parser *parser)
 {
     for (size_t i = 0; i < parser->input->reference_count; i++) {
         const struct avro_schema *schema = (const void *)parser->input->references[i].schema;
         for (const struct avro_type *type = schema->last_named; type != NULL; type = type->before) {
-            if (!sr_table_set(&parser->work, parser->referenced, type->full_name, type)) {
+            const struct avro_type *other =
+                parser->for_values ? find_named(parser, type->full_name) : NULL;
+            bool differs = other == &ambiguous || (other != NULL && other->shape != type->shape);
+            if (!sr_table_set(&parser->work, parser->referenced, type->full_name,
+                              differs ? &ambiguous : type)) {
                 return;
             }
         }

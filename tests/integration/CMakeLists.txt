@@ -2,7 +2,7 @@
 # others.
 streamit_scripts(integration cli cli_edges cli_groups cli_produce cli_queues cli_remote cli_transactions client_groups client_waits daemon dump epochs erase grpc http idempotence
   leaders metrics prometheus records recover retention scrub storage tiering topics LABELS integration)
-streamit_scripts(integration cli_decode cli_tasks conditional storage_move swaps LABELS integration)
+streamit_scripts(integration avro_values cli_decode cli_tasks conditional storage_move swaps LABELS integration)
 streamit_scripts(integration cli_many LABELS integration threads)
 streamit_scripts(integration cli_grammar options schema_guide LABELS integration)
 streamit_scripts(integration cli_schemas console_filter console_subjects LABELS integration)

@@ -20,6 +20,7 @@ import random_protobuf
 import schema_registry
 from decode_examples import (
     EVENT,
+    HUGE_DEFAULT,
     INVALID,
     JSON,
     LIST,
@@ -28,6 +29,7 @@ from decode_examples import (
     PROTOBUF,
     SUIT,
     VALID,
+    VARIABLE,
     avro,
     logical,
     long,
@@ -130,6 +132,16 @@ class Decode(harness.TestCase):
         self.assertEqual(first["value"], {"Item": {"price": "1.00"}})
         self.assertIn("more than 256 references", second["value_error"])
 
+    def test_references_may_define_the_same_type(self):
+        for name, suit in ("R", SUIT), ("S", SUIT | {"doc": "the same"}), ("T", SUIT | {"symbols": ["B", "A"]}):
+            self.registry.by_path[f"/subjects/{name}/versions/1?deleted=true"] = avro(record(name, suit=suit))
+        documents = avro(["R", "Suit"], "R", "S"), avro(["R", "T"], "R", "T"), avro(["R", "Suit"], "R", "T")
+        self.produce([self.frame(document, b"\2\2") for document in documents])
+
+        same, unused, ambiguous = self.decoded()
+        self.assertEqual([same["value"], unused["value"]], [{"Suit": "B"}, {"T": {"suit": "A"}}])
+        self.assertIn('define the type "Suit" in different ways', ambiguous["value_error"])
+
     def test_keys(self):
         keys = [struct.pack(">q", -2), struct.pack(">i", 7), None, b"abc", self.frame(avro("string"), sized(b"k"))]
         self.produce([None] * len(keys), keys)
@@ -181,8 +193,8 @@ class Decode(harness.TestCase):
         return [value_bytes(shown) for shown in self.consume("--format", "json").json_lines]
 
     def test_what_consume_prints_is_encoded_to_the_same_bytes(self):
-        # Left out: an array in two blocks, which becomes one, and a decimal that is not shown as one.
-        cases = [case for case in VALID if "schemaType" not in case[0] and case[2] not in ([1, 2, 3], "AQ==")]
+        # Left out: an array in two blocks, which becomes one.
+        cases = [case for case in VALID if "schemaType" not in case[0] and case[2] != [1, 2, 3]]
         values = [self.frame(document, data) for document, data, _ in cases] + [b"plain", framed(999, b"\xff")]
         self.produce(values, values)
 
@@ -279,6 +291,27 @@ class Decode(harness.TestCase):
         expected = [[{"long": 2**53 + 1}, {"double": 0.123456789012}, {"string": "test"}], 0.1]
         self.assertEqual([shown["value"] for shown in self.decoded()], expected)
 
+    def test_numbers_keep_their_digits_and_defaults_their_meaning(self):
+        branches = [record("A", a="int"), record("B", b=["int", "float"])]
+        cases = [
+            (logical("bytes", "decimal", scale=20), "0.10000000000000000001", "0.10000000000000000001"),
+            (logical("bytes", "decimal"), str(2**70), str(2**70)),
+            (MONEY, "125e-1", "12.50"),
+            (VARIABLE, "0.50", "0.50"),
+            (VARIABLE, '{"scale":2,"value":"MDk="}', "123.45"),
+            ("long", "1e3", 1000),
+            (["int", "double"], "2.0", {"double": 2}),
+            (HUGE_DEFAULT, "{}", {"a": 2.0**64}),
+            (
+                record("R") | {"fields": [{"name": "u", "type": branches, "default": {"b": 0.5}}]},
+                "{}",
+                {"u": {"B": {"b": {"float": 0.5}}}},
+            ),
+        ]
+        for schema, text, _ in cases:
+            self.send(text, "--value-schema", str(self.frame(avro(schema), b"")[4]))
+        self.assertEqual([shown["value"] for shown in self.decoded()], [expected for *_, expected in cases])
+
     def test_json_that_does_not_fit_is_refused(self):
         doubling = record("T0")
         for i in range(40):
@@ -290,7 +323,15 @@ class Decode(harness.TestCase):
             (avro(EVENT), '{"of":null,"off":1}', 'a.Event has no field "off"'),
             (avro(EVENT), '{"of":{"id":1}}', "name the branch"),
             (avro(EVENT), '{"of":{"a.Paid":{"id":2147483648}}}', "field of.id: 2147483648 does not fit the type int"),
-            (avro(SUIT), '"C"', "type Suit"),
+            (avro(record("R", name="int")), '{"nmae":1}', 'R has no field "nmae"'),
+            (avro(record("R", ids=LONGS)), '{"ids":[1,1.5]}', "field ids.1: 1.5 does not fit"),
+            (avro(["int", "string"]), "true", "union (int, string)"),
+            (avro(SUIT), '"C"', "type Suit (A, B)"),
+            (avro(MONEY), "0.10000000000000000001", "decimal (4 digits, 2 after the point)"),
+            (avro(VARIABLE), "1e-1001", "type decimal"),
+            (avro("float"), "16777217", "type float"),
+            (avro(logical("string", "uuid")), '"17"', "type uuid"),
+            (avro(logical("int", "time-millis")), '"10:00:00.0001"', "type time-millis"),
             (avro(MONEY), '"1.005"', "type decimal"),
             (avro(MONEY), "100", "type decimal"),
             (avro("float"), "1e39", "type float"),
@@ -358,7 +399,7 @@ class Decode(harness.TestCase):
             self.assertNotIn("s3cr", self.consume("--schema-registry", url, *login, status=2).err)
 
     def test_only_a_registry_needs_the_module_and_its_libraries(self):
-        self.assertNotRegex(subprocess.check_output(["readelf", "-d", harness.CLI], text=True), "libcurl|libavro")
+        self.assertNotRegex(subprocess.check_output(["readelf", "-d", harness.CLI], text=True), "libcurl")
 
         os.makedirs(self.path("bare/bin"))
         command = [shutil.copy(harness.CLI, self.path("bare/bin")), "consume", "t", "--schema-registry", "http://x"]

@@ -36,6 +36,9 @@ LONGS = {"type": "array", "items": "long"}
 MONEY = logical("fixed", "decimal", name="Money", size=2, precision=4, scale=2)
 SUIT = {"type": "enum", "name": "Suit", "symbols": ["A", "B"]}
 EVENT = record("a.Event", of=["null", "int", "long", record("Paid", id="int"), record("b.Sent", id="int")])
+CONNECT = {"type": "bytes", "connect.name": "org.apache.kafka.connect.data.Decimal"}
+VARIABLE = record("io.debezium.data.VariableScaleDecimal", scale="int", value="bytes")
+HUGE_DEFAULT = record("R") | {"fields": [{"name": "a", "type": "double", "default": 2**64 - 1}]}
 
 # The registry's response, the data, and the decoded value.
 VALID = [
@@ -66,6 +69,21 @@ VALID = [
     (avro(record("R", a=MONEY, b="Money")), b"\0\5\xff\0", {"a": "0.05", "b": "-2.56"}),
     (avro(logical("bytes", "decimal")), b"\x80" + bytes(63), str(-(2**511))),
     (avro(logical("bytes", "decimal", scale=2**40)), b"\1", "AQ=="),
+    (avro(logical("bytes", "decimal", precision=9, scale="2")), b"09", "123.45"),
+    (avro(logical("bytes", "decimal", precision=1, scale=2)), b"09", "MDk="),
+    (avro(logical("bytes", "decimal", scale=1000)), b"\xff", "-0." + "0" * 999 + "1"),
+    (avro(logical("bytes", "decimal")), b"\x80" + bytes(511), str(-(2**4095))),
+    (avro(logical("fixed", "decimal", name="F", size=600)), b"\xff" * 600, "-1"),
+    (avro(CONNECT | {"connect.parameters": {"scale": "2"}}), b"09", "123.45"),
+    (avro(["null", VARIABLE]), b"\2" + long(3) + sized(b"\x04\xb0"), "1.200"),
+    (avro(VARIABLE), long(-3) + sized(b"\x0c"), "12E+3"),
+    (avro(VARIABLE), long(2000) + sized(b"\1"), {"scale": 2000, "value": "AQ=="}),
+    (avro(record("R", a=logical("bytes", "big-decimal"))), sized(sized(b"09") + long(2)), {"a": "123.45"}),
+    (avro(record("record", array=["null", "record"])), b"\2\0", {"array": {"array": None}}),
+    (avro(HUGE_DEFAULT), bytes(8), {"a": 0}),
+    (avro(logical("int", "timestamp-millis")), long(5), 5),
+    (avro(logical("int", "date")), long(-719162), "0001-01-01"),
+    (avro(logical("int", "date")), long(11016), "2000-02-29"),
     (avro(logical("int", "date")), long(365), "1971-01-01"),
     (avro(logical("long", "time-micros")), long(61000001), "00:01:01.000001"),
     (avro(logical("long", "timestamp-millis")), long(-1), "1969-12-31T23:59:59.999Z"),
@@ -99,8 +117,11 @@ INVALID = [
     (avro(DOUBLING), long(40), "would exceed"),
     (avro(LIST), b"\2" * 300, "nested deeper"),
     (avro(record("R", again="R")), b"", "nested deeper"),
-    (avro({"type": "fixed", "name": "F", "size": 2**40}), b"x", "truncated"),
-    (avro(record("n" * 600 + ".R")), b"", "schema exceeds"),
+    (avro({"type": "fixed", "name": "F", "size": 2**31 - 1}), b"x", "truncated"),
+    (avro(record("n" * 1100 + ".R")), b"", "more than 1024 bytes"),
+    (avro("int"), long(2**31), "more than 32 bits"),
+    (avro(logical("bytes", "decimal")), b"\1" * 513, "more than 512 bytes"),
+    (avro(logical("bytes", "big-decimal")), b"\4\1", "big-decimal is invalid"),
     (avro("Unknown"), b"", "invalid Avro schema"),
     (avro("Unknown", "absent"), b"", "does not have subjects/absent"),
     ({"schema": "[" * 3000}, b"", "invalid Avro schema"),
