@@ -118,37 +118,24 @@ const char *decode_protobuf_name(struct decoding *dec, const struct proto_schema
 int encode_protobuf(const struct proto_schema *schema, const char *message, json_t *value,
                     struct buffer *out, struct sti_err *err);
 
-/* ---- avro.c and avro_encode.c ---- */
+/* ---- avro/ ---- */
 
 struct writer_schema;
 
 /* Parse an Avro schema.
- * @param texts  borrowed: an array with at least one string. The last is the schema, and each one
- *               may use the types that those before it define.
+ * @param texts  borrowed: an array with at least one string. The last is the schema, and the
+ *               others are its references, in any order.
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
 int writer_schema_new(const json_t *texts, struct writer_schema **out, struct sti_err *err);
+/* About the memory that it uses. */
+size_t writer_schema_bytes(const struct writer_schema *schema);
 /* NULL is allowed. */
 void writer_schema_free(struct writer_schema *schema);
 /* Decode one value in Avro's binary encoding. */
 void decode_avro(struct decoding *dec, const struct writer_schema *schema);
 /* Append a value in that encoding. `value` is borrowed, and not changed.
  * @return STI_OK, STI_E_NO_MEMORY, or STI_E_INVALID_ARGUMENT with the field that does not fit */
-int encode_avro(const struct writer_schema *schema, json_t *value, struct buffer *out,
+int encode_avro(const struct writer_schema *schema, const struct jnode *value, struct buffer *out,
                 struct sti_err *err);
-
-/* ---- logical.c: Avro's logical types ---- */
-
-/* Write an int or long as a date or time if the JSON of its type says so, else as a number. */
-void logical_put_integer(struct decoding *dec, const json_t *type, int64_t value);
-/* Write bytes or a fixed as a decimal, UUID or duration if its type says so, else in Base64. */
-void logical_put_bytes(struct decoding *dec, const json_t *type, const uint8_t *data, size_t len);
-/* The reverse of logical_put_integer. @return false if the value does not fit the type */
-bool logical_parse_integer(const json_t *type, const json_t *value, int64_t *out);
-/* Parse a time of RFC 3339 into seconds since 1970, and the nanoseconds after them.
- * @return false if the value is no such time */
-bool logical_parse_timestamp(const json_t *value, int64_t *seconds, int64_t *nanos);
-/* The reverse of logical_put_bytes, into an empty buffer. A decimal is padded to `size` bytes.
- * @return false if the value does not fit the type */
-bool logical_parse_bytes(const json_t *type, const json_t *value, size_t size, struct buffer *out);
 
 #endif /* STREAMIT_LIB_SERDE_DECODING_H */

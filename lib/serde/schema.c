@@ -52,10 +52,7 @@ static int avro_encode(const struct serde_schema *schema, const char *message,
                        const struct jnode *value, struct buffer *out, struct sti_err *err)
 {
     (void)message;
-    json_t *json = jansson_of(value);
-    int rc = encode_avro(parsed_of(schema)->avro, json, out, err);
-    json_decref(json);
-    return rc;
+    return encode_avro(parsed_of(schema)->avro, value, out, err);
 }
 
 /* ---- Protobuf -------------------------------------------------------------------------------- */
@@ -167,6 +164,7 @@ int serde_schema_new(const char *type, const json_t *texts, struct serde_schema 
     } else if (strcmp(type, "AVRO") == 0) {
         schema->codec = &avro;
         rc = writer_schema_new(texts, &parsed->avro, err);
+        bytes = rc == STI_OK ? writer_schema_bytes(parsed->avro) : 0;
     } else {
         schema->codec = &protobuf;
         schema->is_protobuf = true;

@@ -75,7 +75,7 @@ struct serde_codec {
 struct serde_schema {
     const struct serde_codec *codec;
     atomic_size_t refs;
-    size_t bytes;     /* about the memory that it uses; for Avro the size of its texts */
+    size_t bytes;     /* about the memory that it uses */
     bool is_protobuf; /* its records begin with message indexes */
     bool lacks_names; /* there was no Protobuf descriptor, so fields are shown by number */
 };

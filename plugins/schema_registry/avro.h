@@ -74,7 +74,7 @@ struct avro_field {
 struct avro_type {
     enum avro_kind kind;
     enum avro_logical logical; /* for values */
-    const char *full_name; /* of a type without a name: that of its kind, such as "array" */
+    const char *full_name;     /* of a type without a name: that of its kind, such as "array" */
 
     /* A record, enum or fixed. */
     const char *name;               /* without the namespace; NULL for other types */
@@ -83,7 +83,7 @@ struct avro_type {
 
     /* For values. */
     struct avro_member *members, *sorted_members; /* of a record or an enum */
-    int32_t scale, precision;                           /* of a decimal; precision 0: any */
+    int32_t scale, precision;                     /* of a decimal; precision 0: any */
     uint64_t shape; /* of a named type: a hash of all that decides how its values are read */
 
     size_t count; /* of fields, symbols or branches; the size of a fixed */

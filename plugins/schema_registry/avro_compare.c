@@ -207,7 +207,8 @@ static bool compare_types(struct sr_comparison *comparison, const void *reader_t
 }
 
 static int avro_can_read(const struct sr_schema *reader, const struct sr_schema *writer,
-                  struct sr_budget *budget, struct sr_messages *messages, struct sti_err *err)
+                         struct sr_budget *budget, struct sr_messages *messages,
+                         struct sti_err *err)
 {
     return sr_comparison_run(compare_types, ((const struct avro_schema *)reader)->root,
                              ((const struct avro_schema *)writer)->root, budget, messages, err);

@@ -490,7 +490,8 @@ static void list_members(struct parser *parser, const json_t *list, struct avro_
 
     for (size_t i = 0; i < type->count && work->rc == STI_OK; i++) {
         const json_t *json = json_array_get(list, i), *value = json_object_get(json, "default");
-        const char *name = sr_json_name(json_is_object(json) ? json_object_get(json, "name") : json);
+        const char *name =
+            sr_json_name(json_is_object(json) ? json_object_get(json, "name") : json);
         struct avro_member *member = &members[i];
 
         *member = (struct avro_member){.name_len = strlen(name), .index = i};
@@ -766,7 +767,8 @@ static const struct avro_type *parse_union(struct parser *parser, const json_t *
 }
 
 /* A primitive type as an object. Without further attributes, its stored text is only the name. */
-static const struct avro_type *parse_primitive(struct parser *parser, const json_t *json, const char *name)
+static const struct avro_type *parse_primitive(struct parser *parser, const json_t *json,
+                                               const char *name)
 {
     size_t start = parser->text.len;
 
@@ -891,7 +893,7 @@ static void add_references(struct parser *parser)
 }
 
 static int parse(const struct sr_input *input, bool for_values, struct sr_budget *budget,
-                      struct sr_schema **out, struct sti_err *err)
+                 struct sr_schema **out, struct sti_err *err)
 {
     struct parser parser = {
         .work = {.budget = budget, .err = err},

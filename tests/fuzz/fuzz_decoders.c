@@ -74,7 +74,8 @@ static void protobuf_check(struct cursor in)
 static void encoder_check(const struct writer_schema *schema, const uint8_t *text, size_t len)
 {
     struct buffer avro = {0}, out = {0};
-    json_t *value = json_loadb((const char *)text, len, JSON_DECODE_ANY | JSON_ALLOW_NUL, NULL);
+    struct jtree tree = {0};
+    const struct jnode *value = jtree_parse(&tree, text, len, JTREE_STRICT);
 
     if (value != NULL && encode_avro(schema, value, &avro, NULL) == STI_OK) {
         struct decoding dec = decoding_begin(avro.data, avro.len, &out);
@@ -84,7 +85,7 @@ static void encoder_check(const struct writer_schema *schema, const uint8_t *tex
     }
 
     free(avro.data);
-    json_decref(value);
+    jtree_fini(&tree);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)

@@ -138,7 +138,11 @@ class Decode(harness.TestCase):
         documents = avro(["R", "Suit"], "R", "S"), avro(["R", "T"], "R", "T"), avro(["R", "Suit"], "R", "T")
         self.produce([self.frame(document, b"\2\2") for document in documents])
 
-        same, unused, ambiguous = self.decoded()
+        self.registry.by_path["/subjects/U/versions/1?deleted=true"] = avro(record("U", suit="Suit"))
+        self.produce([self.frame(avro("U", "U", "R"), b"\2")])
+
+        same, unused, ambiguous, unordered = self.decoded()
+        self.assertEqual(unordered["value"], {"suit": "B"})
         self.assertEqual([same["value"], unused["value"]], [{"Suit": "B"}, {"T": {"suit": "A"}}])
         self.assertIn('define the type "Suit" in different ways', ambiguous["value_error"])
 

@@ -203,8 +203,8 @@ static bool bytes_encode(struct encoding *enc, const struct avro_type *type,
         return false;
     }
 
-    bool fits =
-        enc->in_default ? latin1_write(enc->out, value) : logical_write_bytes(enc->out, type, value);
+    bool fits = enc->in_default ? latin1_write(enc->out, value)
+                                : logical_write_bytes(enc->out, type, value);
     if (type->kind == AVRO_FIXED) {
         return fits && enc->out->len - start == type->count;
     }
@@ -218,7 +218,8 @@ static bool bytes_encode(struct encoding *enc, const struct avro_type *type,
 
 static bool enum_encode(struct buffer *out, const struct avro_type *type, const struct jnode *value)
 {
-    const struct avro_member *symbol = value->kind == JNODE_STRING ? member_find(type, value) : NULL;
+    const struct avro_member *symbol =
+        value->kind == JNODE_STRING ? member_find(type, value) : NULL;
 
     if (symbol != NULL) {
         long_write(out, (int64_t)symbol->index);
@@ -279,8 +280,7 @@ static int fields_match(struct encoding *enc, const struct avro_type *type,
     size_t next = 0;
 
     enc->steps += enc->in_default ? object->count : 0;
-    JNODE_EACH_NAME(name, object)
-    {
+    JNODE_EACH_NAME (name, object) {
         /* Most objects have the order of the schema. */
         const struct avro_member *field = &type->members[next];
         if (next == type->count || !jnode_is_text(name, field->name, field->name_len)) {

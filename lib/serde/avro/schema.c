@@ -7,30 +7,69 @@
 /* For a schema with all its references. Values need more than the registry's comparisons. */
 #define BUDGET ((struct sr_budget){.steps = 20000000, .bytes = 128u << 20})
 
+/* Parse a text, which may use the types of all that are parsed so far. */
+static int text_parse(struct writer_schema *schema, const json_t *text, struct sr_budget *budget,
+                      struct sti_err *err)
+{
+    struct sr_input input = {.text = json_string_value(text),
+                             .text_len = json_string_length(text),
+                             .references = schema->parsed,
+                             .reference_count = schema->parsed_count,
+                             .stored = true};
+    if (input.text == NULL || strlen(input.text) != input.text_len) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "it has a zero byte");
+    }
+
+    struct sr_schema *parsed;
+    int rc = avro_parse_for_values(&input, budget, &parsed, err);
+    if (rc == STI_OK) {
+        schema->parsed[schema->parsed_count++].schema = parsed;
+        schema->root = ((const struct avro_schema *)parsed)->root;
+    }
+    return rc;
+}
+
+/* A reference may come before one that it needs. So those that fail are tried again, as long as
+ * another one succeeds. */
+static int references_parse(struct writer_schema *schema, const json_t *texts, size_t count,
+                            struct sr_budget *budget, struct sti_err *err)
+{
+    bool *is_done = xcalloc(count + 1, sizeof *is_done);
+    int rc = STI_OK;
+
+    for (size_t i = 0, idle = 0; idle < count && schema->parsed_count < count;
+         i = (i + 1) % count) {
+        idle++;
+        if (is_done[i]) {
+            continue;
+        }
+
+        rc = text_parse(schema, json_array_get(texts, i), budget, err);
+        if (rc == STI_OK) {
+            is_done[i] = true;
+            idle = 0;
+        } else if (rc != STI_E_INVALID_ARGUMENT) {
+            break;
+        }
+    }
+
+    free(is_done);
+    return rc;
+}
+
 static int texts_parse(struct writer_schema *schema, const json_t *texts, struct sti_err *err)
 {
     struct sr_budget budget = BUDGET;
+    struct sti_err why;
+    size_t last = json_array_size(texts) - 1;
 
-    for (size_t i = 0; i < json_array_size(texts); i++) {
-        const json_t *text = json_array_get(texts, i);
-        struct sr_input input = {.text = json_string_value(text),
-                                 .text_len = json_string_length(text),
-                                 .references = schema->parsed,
-                                 .reference_count = i,
-                                 .stored = true};
-        if (input.text == NULL || strlen(input.text) != input.text_len) {
-            return sti_err_set(err, STI_E_INVALID_ARGUMENT, "invalid Avro schema: it is no text");
-        }
-
-        struct sr_schema *parsed;
-        struct sti_err why;
-        int rc = avro_parse_for_values(&input, &budget, &parsed, &why);
-        if (rc != STI_OK) {
-            return sti_err_set(err, rc == STI_E_NO_MEMORY ? rc : STI_E_INVALID_ARGUMENT,
-                               "invalid Avro schema: %.200s", why.msg);
-        }
-        schema->parsed[schema->parsed_count++].schema = parsed;
-        schema->root = ((const struct avro_schema *)parsed)->root;
+    int rc = references_parse(schema, texts, last, &budget, &why);
+    if (rc == STI_OK) {
+        rc = text_parse(schema, json_array_get(texts, last), &budget, &why);
+    }
+    if (rc != STI_OK) {
+        return sti_err_set(err, rc == STI_E_NO_MEMORY ? rc : STI_E_INVALID_ARGUMENT,
+                           "invalid Avro schema: %.200s", why.msg);
     }
     return STI_OK;
 }

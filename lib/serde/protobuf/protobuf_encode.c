@@ -14,6 +14,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "lib/serde/calendar.h"
 #include "lib/base/xalloc.h"
 #include "lib/serde/encoding.h"
 #include "protobuf.h"
@@ -393,9 +394,11 @@ static json_t *time_object(int64_t seconds, int64_t nanos)
 
 static json_t *timestamp_parse(const json_t *value)
 {
-    int64_t seconds, nanos;
+    const char *text = encoding_text(value);
+    int64_t seconds;
+    int32_t nanos;
 
-    if (!logical_parse_timestamp(value, &seconds, &nanos)) {
+    if (!calendar_parse(text, strlen(text), CALENDAR_UTC, &seconds, &nanos)) {
         return NULL;
     }
     return seconds >= TIMESTAMP_S_MIN && seconds <= TIMESTAMP_S_MAX ? time_object(seconds, nanos)

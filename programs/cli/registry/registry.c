@@ -388,7 +388,15 @@ static int registry_encode(struct registry *registry, const struct registry_valu
     } else if (schema->kind == SCHEMA_PROTOBUF) {
         rc = encode_protobuf(schema->protobuf, value->message, value->json, out, err);
     } else if (schema->kind == SCHEMA_AVRO) {
-        rc = encode_avro(schema->avro, value->json, out, err);
+        struct jtree tree = {0};
+        char *dumped = value->text == NULL ? json_dumps(value->json, JSON_ENCODE_ANY) : NULL;
+        const struct jnode *root =
+            dumped != NULL ? jtree_parse(&tree, dumped, strlen(dumped), JTREE_STRICT)
+                           : jtree_parse(&tree, value->text, value->text_len, JTREE_STRICT);
+        rc = root != NULL ? encode_avro(schema->avro, root, out, err)
+                          : sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s", tree.error);
+        jtree_fini(&tree);
+        free(dumped);
     } else if (!has_json_type(value->json, schema->json_type)) {
         rc = sti_err_set(err, STI_E_INVALID_ARGUMENT, "expected JSON of the type %s",
                          schema->json_type);
