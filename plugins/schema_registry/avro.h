@@ -2,7 +2,7 @@
  * of the rules is the Avro specification 1.12: https://avro.apache.org/docs/1.12.0/specification/
  *
  * The registry gets only what schema resolution needs. The members that are marked "for values" are
- * zero unless the schema comes from avro_parse_for_values.
+ * zero unless avro_parse was asked for them.
  */
 #ifndef SCHEMA_REGISTRY_AVRO_H
 #define SCHEMA_REGISTRY_AVRO_H
@@ -107,14 +107,11 @@ struct avro_schema {
 
 bool avro_names_have(const struct avro_names *set, const char *name);
 
-/* The slots `parse` and `free` of sr_avro. */
-int avro_parse(const struct sr_input *input, struct sr_budget *budget, struct sr_schema **out,
-               struct sti_err *err);
+/* Like the slots `parse` and `free` of sr_avro, but `format` stays NULL.
+ * @param for_values  add all that is needed to read and write values */
+int avro_parse(const struct sr_input *input, bool for_values, struct sr_budget *budget,
+               struct sr_schema **out, struct sti_err *err);
 void avro_free(struct sr_schema *schema);
-
-/* Like avro_parse, with all that is needed to read and write values. */
-int avro_parse_for_values(const struct sr_input *input, struct sr_budget *budget,
-                          struct sr_schema **out, struct sti_err *err);
 
 /* Give a complete type the logical type that its JSON names. One that is unknown or invalid is
  * ignored, as the specification demands. */

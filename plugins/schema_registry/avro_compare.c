@@ -214,9 +214,19 @@ static int avro_can_read(const struct sr_schema *reader, const struct sr_schema 
                              ((const struct avro_schema *)writer)->root, budget, messages, err);
 }
 
+static int parse(const struct sr_input *input, struct sr_budget *budget, struct sr_schema **out,
+                 struct sti_err *err)
+{
+    int rc = avro_parse(input, false, budget, out, err);
+    if (rc == STI_OK) {
+        (*out)->format = &sr_avro;
+    }
+    return rc;
+}
+
 const struct sr_format sr_avro = {
     .name = "AVRO",
-    .parse = avro_parse,
+    .parse = parse,
     .free = avro_free,
     .same = sr_same_text,
     .can_read = avro_can_read,

@@ -892,8 +892,8 @@ static void add_references(struct parser *parser)
     }
 }
 
-static int parse(const struct sr_input *input, bool for_values, struct sr_budget *budget,
-                 struct sr_schema **out, struct sti_err *err)
+int avro_parse(const struct sr_input *input, bool for_values, struct sr_budget *budget,
+               struct sr_schema **out, struct sti_err *err)
 {
     struct parser parser = {
         .work = {.budget = budget, .err = err},
@@ -925,25 +925,13 @@ static int parse(const struct sr_input *input, bool for_values, struct sr_budget
     }
 
     *schema = (struct avro_schema){
-        .base = {.format = &sr_avro, .text = text, .bytes = work->arena.bytes},
+        .base = {.text = text, .bytes = work->arena.bytes},
         .root = root,
         .last_named = parser.last_named,
         .arena = work->arena,
     };
     *out = &schema->base;
     return STI_OK;
-}
-
-int avro_parse(const struct sr_input *input, struct sr_budget *budget, struct sr_schema **out,
-               struct sti_err *err)
-{
-    return parse(input, false, budget, out, err);
-}
-
-int avro_parse_for_values(const struct sr_input *input, struct sr_budget *budget,
-                          struct sr_schema **out, struct sti_err *err)
-{
-    return parse(input, true, budget, out, err);
 }
 
 void avro_free(struct sr_schema *schema)

@@ -21,7 +21,7 @@ static int text_parse(struct writer_schema *schema, const json_t *text, struct s
     }
 
     struct sr_schema *parsed;
-    int rc = avro_parse_for_values(&input, budget, &parsed, err);
+    int rc = avro_parse(&input, true, budget, &parsed, err);
     if (rc == STI_OK) {
         schema->parsed[schema->parsed_count++].schema = parsed;
         schema->root = ((const struct avro_schema *)parsed)->root;
