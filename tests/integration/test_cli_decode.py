@@ -327,7 +327,7 @@ class Decode(harness.TestCase):
             (avro(EVENT), '{"of":null,"off":1}', 'a.Event has no field "off"'),
             (avro(EVENT), '{"of":{"id":1}}', "name the branch"),
             (avro(EVENT), '{"of":{"a.Paid":{"id":2147483648}}}', "field of.id: 2147483648 does not fit the type int"),
-            (avro(record("R", name="int")), '{"nmae":1}', 'R has no field "nmae"'),
+            (avro(record("R", count="int")), '{"counts":1}', 'R has no field "counts"'),
             (avro(record("R", ids=LONGS)), '{"ids":[1,1.5]}', "field ids.1: 1.5 does not fit"),
             (avro(["int", "string"]), "true", "union (int, string)"),
             (avro(SUIT), '"C"', "type Suit (A, B)"),
