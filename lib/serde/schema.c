@@ -52,10 +52,7 @@ static int avro_encode(const struct serde_schema *schema, const char *message,
                        const struct jnode *value, struct buffer *out, struct sti_err *err)
 {
     (void)message;
-    json_t *json = jansson_of(value);
-    int rc = encode_avro(parsed_of(schema)->avro, json, out, err);
-    json_decref(json);
-    return rc;
+    return encode_avro(parsed_of(schema)->avro, value, out, err);
 }
 
 /* ---- Protobuf -------------------------------------------------------------------------------- */
@@ -169,6 +166,7 @@ int serde_schema_new(const char *type, const json_t *texts, struct serde_schema 
         schema->codec = &avro;
         schema->type = "AVRO";
         rc = writer_schema_new(texts, &parsed->avro, err);
+        bytes = rc == STI_OK ? writer_schema_bytes(parsed->avro) : 0;
     } else {
         schema->codec = &protobuf;
         schema->type = "PROTOBUF";
