@@ -26,6 +26,7 @@ UNSTABLE = (
     "broker*.h",
     "request.h",
     "schemas.h",
+    "serde.h",
     "peer_sim.h",
     "alloc.h",
     "base64.h",

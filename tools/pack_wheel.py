@@ -24,10 +24,10 @@ ROOT = Path(__file__).resolve().parent.parent
 # Not those that use an outside service, which a test of an application does not have. A forwarder's centre can be a
 # second cluster of the test.
 PLUGINS = """auth_acl coordinator_range coordinator_sticky forwarder_kafka http_records metadata_local metadata_raft
-    metrics_prom mqtt objects_folder peer_grpc replication_isr replication_none schema_registry storage_memory
-    storage_mmap transport_grpc transport_http transport_kafka transport_tcp validator_json""".split()
+    metrics_prom mqtt objects_folder peer_grpc replication_isr replication_none schema_registry serde
+    storage_memory storage_mmap transport_grpc transport_http transport_kafka transport_tcp validator_json""".split()
 
-PROTOBUF_PARSER = "lib/streamit/schema_registry_protobuf"
+HELPERS = ("lib/streamit/schema_registry_protobuf", "lib/streamit/serde_worker")
 REGISTRY_CLIENT = "lib/streamit-registry.so"  # the command line loads it at run time
 
 METADATA = """\
@@ -64,7 +64,7 @@ def readelf(top, option, names):
 def find_binaries(top):
     """The programs, the plugins, and the libraries of the archive that they need, by the names that they use."""
     found = set()
-    new = {"bin/streamit", "bin/streamitd", PROTOBUF_PARSER, REGISTRY_CLIENT}
+    new = {"bin/streamit", "bin/streamitd", *HELPERS, REGISTRY_CLIENT}
     new |= {f"lib/streamit/{name}.so" for name in PLUGINS}
     while new:
         found |= new
@@ -100,7 +100,7 @@ def write_wheel(path, files, record_name):
     with zipfile.ZipFile(path, "w") as wheel:
         for name, content in {**files, record_name: record}.items():
             entry = zipfile.ZipInfo(name)
-            is_program = Path(name).parent.name in ("bin", "scripts") or name.endswith(PROTOBUF_PARSER)
+            is_program = Path(name).parent.name in ("bin", "scripts") or name.endswith(HELPERS)
             mode = 0o755 if is_program else 0o644
             entry.external_attr = (stat.S_IFREG | mode) << 16
             wheel.writestr(entry, content, zipfile.ZIP_DEFLATED)

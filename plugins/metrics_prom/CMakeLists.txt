@@ -10,6 +10,7 @@ streamit_plugin(metrics_prom plugin.c server.c console_http.c renderer.c
   pages.c exposition.c process.c text.c
   console/console.c console/logins.c console/session.c console/peers.c console/cluster.c console/groups.c
   console/transactions.c console/records.c console/history.c console/users.c console/clients.c console/schemas.c
+  console/rows.c console/codecs.c
   console/actions.c console/produce.c console/settings.c
   LINK lib_httpd lib_base streamit_batch PkgConfig::JANSSON m)
 

@@ -116,6 +116,11 @@ bool prom_query_succeeded(const struct prom_query *query)
     return query->console.status == STI_OK;
 }
 
+bool prom_query_has_acted(const struct prom_query *query)
+{
+    return query->console.may_act && strcmp(query->console.what, "encode") != 0;
+}
+
 size_t prom_query_size(const struct prom_query *query)
 {
     return query->console.len;

@@ -28,6 +28,8 @@ struct prom_caller {
 struct prom_query *prom_query_start(struct console *console, struct MHD_Connection *connection,
                                     const char *url, const struct prom_caller *caller);
 bool prom_query_succeeded(const struct prom_query *query);
+/* True for an action, except `encode`, which changes nothing and can have a large result. */
+bool prom_query_has_acted(const struct prom_query *query);
 /* The principal of a query that has ended, or NULL if its caller has not authenticated. */
 const char *prom_query_principal(const struct prom_query *query);
 /* True if the caller of a query that has ended is local or has authenticated. */

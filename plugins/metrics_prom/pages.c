@@ -194,17 +194,13 @@ FILE_OF(losses_js, js, "losses.js")
 FILE_OF(settings_js, js, "settings.js")
 FILE_OF(cluster_js, js, "cluster.js")
 FILE_OF(lists_js, js, "lists.js")
-FILE_OF(decode_js, js, "decode.js")
-FILE_OF(protobuf_js, js, "protobuf.js")
-FILE_OF(protobuf_encode_js, js, "protobuf_encode.js")
-FILE_OF(matches_js, js, "matches.js")
-FILE_OF(filter_js, js, "filter.js")
+FILE_OF(decoded_js, js, "decoded.js")
 FILE_OF(columns_js, js, "columns.js")
 FILE_OF(record_js, js, "record.js")
 FILE_OF(records_js, js, "records.js")
 FILE_OF(pages_js, js, "pages.js")
 FILE_OF(schemas_js, js, "schemas.js")
-FILE_OF(encode_js, js, "encode.js")
+FILE_OF(formats_js, js, "formats.js")
 FILE_OF(fitting_js, js, "fitting.js")
 FILE_OF(json_schema_js, js, "json_schema.js")
 
@@ -228,12 +224,8 @@ static const struct route {
               {"/losses.js", page_losses_js, true},
               {"/settings.js", page_settings_js, true},
               {"/lists.js", page_lists_js, true},
-              {"/protobuf.js", page_protobuf_js, true},
-              {"/protobuf_encode.js", page_protobuf_encode_js, true},
-              {"/matches.js", page_matches_js, true},
-              {"/filter.js", page_filter_js, true},
               {"/columns.js", page_columns_js, true},
-              {"/decode.js", page_decode_js, true},
+              {"/decoded.js", page_decoded_js, true},
               {"/record.js", page_record_js, true},
               {"/records.js", page_records_js, true},
               {"/pages.js", page_pages_js, true},
@@ -241,7 +233,7 @@ static const struct route {
               {"/schemas.js", page_schemas_js, true},
               {"/fitting.js", page_fitting_js, true},
               {"/json_schema.js", page_json_schema_js, true},
-              {"/encode.js", page_encode_js, true}};
+              {"/formats.js", page_formats_js, true}};
 
 static const char hint[] = "Pages: /, /metrics, /live, /ready, /in-sync and /version.\n";
 

@@ -12,6 +12,7 @@
 #include "streamit/metrics.h"
 #include "streamit/option_row.h"
 #include "streamit/peer.h"
+#include "streamit/serde.h"
 
 struct prom {
     const struct sti_host *host;
@@ -217,7 +218,12 @@ static const struct sti_requirement need_peer = {.struct_size = sizeof(struct st
                                                  .minor = 0,
                                                  .iface = STI_PEER_ID,
                                                  .flags = STI_NEED_OPTIONAL};
-static const struct sti_requirement *const prom_needs[] = {&need_peer, NULL};
+static const struct sti_requirement need_serde = {.struct_size = sizeof(struct sti_requirement),
+                                                  .major = STI_SERDE_MAJOR,
+                                                  .minor = STI_SERDE_MINOR,
+                                                  .iface = STI_SERDE_ID,
+                                                  .flags = STI_NEED_OPTIONAL};
+static const struct sti_requirement *const prom_needs[] = {&need_peer, &need_serde, NULL};
 
 static const struct sti_iface *const prom_provides[] = {&prom_metrics.iface, NULL};
 

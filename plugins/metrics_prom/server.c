@@ -210,7 +210,7 @@ static enum MHD_Result serve_query(struct prom_server *server, struct MHD_Connec
 
     /* An action has taken effect, so its result must not become a refusal. The limit on rows keeps
      * it small. */
-    if (prom_query_succeeded(request->query) && !request->is_action &&
+    if (prom_query_succeeded(request->query) && !prom_query_has_acted(request->query) &&
         charge(server, connection, request, prom_query_size(request->query), &err) != STI_OK) {
         prom_query_refuse(request->query, &err);
     }

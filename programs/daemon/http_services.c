@@ -66,10 +66,19 @@ static void set_option(struct kernel_config *config, const struct service *servi
     kernel_config_override(config, path, value, "--http-services");
 }
 
+void serde_add(struct kernel_config *config, const char *plugin_dir)
+{
+    if (!has_instance(config, "serde") &&
+        is_installed(kernel_config_pool(config), plugin_dir, "serde.so")) {
+        kernel_config_instance_add(config, "serde", "serde.so");
+    }
+}
+
 void http_services_add(struct kernel_config *config, const char *plugin_dir)
 {
     apr_pool_t *pool = kernel_config_pool(config);
 
+    serde_add(config, plugin_dir);
     for (struct service *service = services; service < services + SERVICES; service++) {
         if (has_instance(config, service->handler) || has_instance(config, service->listener)) {
             continue;

@@ -5,7 +5,9 @@
 
 #include "kernel/node.h"
 
-/* The function kernel_node_args.add_instances. */
+/* Two functions for kernel_node_args.add_instances. The first adds only the plugin serde, which
+ * every node gets if it is installed. The second also adds the services. */
+void serde_add(struct kernel_config *config, const char *plugin_dir);
 void http_services_add(struct kernel_config *config, const char *plugin_dir);
 /* Print the address of each service that the node has, and why it is not the usual one. */
 void http_services_print(struct kernel_node *node);

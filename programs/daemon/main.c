@@ -363,7 +363,7 @@ static int run_mode(const struct args *args, struct kernel_log *log, const sigse
 {
     static const struct sti_plugin *const builtins[] = {&sti_broker_plugin, NULL};
     void (*add_instances)(struct kernel_config *, const char *) =
-        args->http_services ? http_services_add : NULL;
+        args->http_services ? http_services_add : serde_add;
     const struct kernel_node_args node_args = {.config_path = args->config_path,
                                                .sets = args->sets,
                                                .set_count = args->set_count,

@@ -27,6 +27,7 @@ retry() {{ for _ in $(seq 100); do "$@" && return; sleep 0.2; done; false; }}
 for program in bin/streamit bin/streamit-mirror bin/streamit-conform; do $program --help > /dev/null; done
 for plugin in "$PWD"/lib/streamit/*.so; do bin/streamit plugin check "$plugin"; done
 lib/streamit/schema_registry_protobuf --version
+lib/streamit/serde_worker --version
 
 {add_plugins} -i etc/standalone.cfg
 {node} 2> node.log &

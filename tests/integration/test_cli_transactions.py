@@ -31,6 +31,9 @@ class Transactions(harness.TestCase):
             offsets += [row[0] for row in answer["records"]]
             if what == "record":
                 break
+
+        if not args:
+            self.assertEqual(self.in_console(node, "decode=1"), offsets)
         return offsets
 
     def begin(self, line):

@@ -3,7 +3,6 @@
 
 import json
 import os
-import re
 import unittest
 
 import browser
@@ -13,15 +12,6 @@ from grpc_client import pb
 
 EXAMPLES = os.path.join(os.path.dirname(__file__), "..", "lib", "filter_examples.txt")
 
-# For each [word, text, record]: how the value is shown, or else the verdict, with the position of a refusal.
-RUN_EXAMPLES = """import('./filter.js').then(({parseFilter}) => %s.map(([word, text, record]) => {
-  if (word === 'shown') return unescaped(record.value.text);
-  try {
-    return parseFilter(text).matches(record) ? 'yes' : 'no';
-  } catch (error) {
-    return `refused ${/at position (\\d+)/.exec(error.message)[1]}`;
-  }
-}))"""
 UNITS_EXAMPLES = os.path.join(os.path.dirname(EXAMPLES), "units_examples.txt")
 RUN_UNITS = """import('./settings.js').then(({parse}) => %s.map(([unit, _, text]) => {
   try {
@@ -32,27 +22,17 @@ RUN_UNITS = """import('./settings.js').then(({parse}) => %s.map(([unit, _, text]
 }))"""
 CELLS = """Array.from($('records').children, line => line.querySelector('.cells')
   && Array.from(line.querySelector('.cells').children, cell => cell.lastChild.data ?? ''))"""
-NULL = {"key": {"text": None}, "value": {"text": None}, "headers": []}
 
 
-def examples():
-    """Yield the arguments of each example for RUN_EXAMPLES, and its result."""
-    record = NULL
+def shown_examples():
+    """Yield each value of the examples with the text as which it is shown."""
+    value = None
     for line in harness.read(EXAMPLES).decode().splitlines():
-        if not line or line.startswith("#"):
-            continue
-
-        word, text = line.split()[0], line.partition("`")[2][:-1]
-        if word == "record":
-            record = NULL
-        elif word.endswith(("key", "value")):
-            record = record | {word.removeprefix("decoded-"): {"text": text, "format": word.startswith("decoded")}}
-        elif word == "header":
-            record = record | {"headers": [*record["headers"], (*text.split("=", 1), None)[:2]]}
-        elif word == "refused":
-            yield [word, text.replace("^", ""), record], f"refused {text.index('^') + 1}"
-        else:
-            yield [word, text, record], text if word == "shown" else word
+        word, text = line.partition(" ")[0], line.partition("`")[2][:-1]
+        if word.endswith("value"):
+            value = text
+        elif word == "shown":
+            yield value, text
 
 
 class FilterCase(ConsoleRequests, harness.TestCase):
@@ -63,22 +43,6 @@ class FilterCase(ConsoleRequests, harness.TestCase):
 
     def store(self, *values, partition=0):
         produce(self.host, "t", partition, [pb.Record(value=value) for value in values])
-
-
-class Node(FilterCase):
-    def passed(self, contains):
-        return [row[0] for row in self.get(self.host, "records", topic="t", whole=1, contains=contains)[1]["records"]]
-
-    def test_only_records_that_cannot_match_are_left_out(self):
-        self.store(b"other", b"A/b", rb'"\u0061/b"', rb'"a\/b"', rb'"\u00e9"', b"\0\0\0\0\1", b"\\")
-        self.assertEqual(self.passed("a/B"), [1, 2, 3, 5])
-        self.assertEqual(self.passed("é"), [2, 4, 5])
-        self.assertEqual(self.get(self.host, "records", topic="t", contains="x" * 257)[0], 400)
-
-    def test_a_text_is_found_at_any_place_of_a_long_value(self):
-        places = range(3500, 4500, 50)
-        self.store(*(b"." * place + b"N" * 256 for place in places))
-        self.assertEqual(self.passed("n" * 256), list(range(len(places))))
 
 
 @unittest.skipUnless(browser.PROGRAM, "no Chromium here: apt-get install chromium-headless-shell")
@@ -97,24 +61,9 @@ class Page(InBrowser, FilterCase):
             page.press("Tab")
         self.fail(f"no way to {name}")
 
-    def test_the_examples(self):
-        cases = list(examples())
-        self.assertGreater(len(cases), 200)
-
-        # The same limits as in test_expression.c.
-        for text, expected in (
-            ("not " * 100 + "a=1", "no"),
-            ("not " * 101 + "a=1", "refused 401"),
-            ("(" * 100_000, "refused 101"),
-            ("(a=1) or " * 14_000 + "a=1", "no"),
-            ("é" * 131_070 + "=1", "no"),
-            ("é" * 131_071 + "=1", "refused 131073"),
-        ):
-            cases.append((["limit", text, NULL], expected))
-
-        results = self.page(self.host, "topic=t").run(RUN_EXAMPLES % json.dumps([case for case, _ in cases]))
-        wrong = [(case[:2], got) for (case, expected), got in zip(cases, results, strict=True) if got != expected]
-        self.assertEqual(wrong, [])
+    def test_escapes_are_shown_as_by_the_command(self):
+        values, expected = zip(*shown_examples())
+        self.assertEqual(self.page(self.host, "topic=t").run(f"{json.dumps(values)}.map(unescaped)"), list(expected))
 
     def test_the_examples_of_durations_and_sizes(self):
         lines = harness.read(UNITS_EXAMPLES).decode().splitlines()
@@ -150,18 +99,20 @@ class Page(InBrowser, FilterCase):
         page.wait(f'{BLOCKS}[0]?.includes(\'"name": "Chloé 😀"\')')
         self.assertEqual(page.complaints(), [])
 
-    def test_the_node_narrows_a_search_for_a_field(self):
+    def test_a_field_is_missing_only_if_no_step_has_found_it(self):
         # A search starts with the newest 200 records, so the matches come in later steps.
-        self.store(b'{"s": "RARE"}', rb'{"s": "R\u0041RE"}', b'{"s": "rare", "n": 2e1}', *[b'{"s": "", "n": 1}'] * 300)
+        self.store(
+            b'{"s": "RARE", "old": 1}',
+            rb'{"s": "R\u0041RE"}',
+            b'{"s": "rare", "n": 2e1}',
+            *[b'{"s": "", "n": 1}'] * 300,
+        )
         page = self.page(self.host, "topic=t")
 
-        for text, expected in ("s = RARE", "10"), ("n = 20", "2"), ("s != RARE and n > 1", "2"), ("z = NONE", ""):
+        for text, expected in ("s = RARE", "10"), ("old = 1", "0"), ("s != RARE and n > 1", "2"), ("z = NONE", ""):
             self.go(page, topic="t", filter=text)
             self.assertEqual("".join(self.shown(page, "Searched 303 of 303", column=2)), expected, text)
-        self.assertIn("has the field value.z", page.run("$('gaps').innerText"))
-
-        urls = " ".join(event["request"]["url"] for event in page.events("Network.requestWillBeSent"))
-        self.assertEqual(set(re.findall(r"contains=(\w+)", urls)), {"RARE"})
+            self.assertEqual("has the field" in page.run("$('gaps').innerText"), not expected, text)
 
     def test_formats_columns_and_partitions(self):
         first = {"note": "x" * 300, "id": 2**63 - 1, "to": {"city": HOSTILE}, "items": [{"n": 1}, {"n": 2}]}

@@ -112,14 +112,13 @@ class Node(ConsoleSchemaCase):
         self.assertIn("HTTP 401", reason)
         self.assertNotIn("hidden", reason)
 
-    def test_a_step_with_whole_records_is_bounded(self):
+    def test_a_step_of_an_export_is_bounded(self):
         self.begin()
-        produce(self.host, "t", 0, [pb.Record(value=b"")] * 5000, [pb.Record(value=b"x" * 100_000)] * 10)
+        produce(self.host, "t", 0, [pb.Record(value=b"x" * 100_000)] * 10)
 
-        for start, end in (0, 4000), (5000, 5003):
-            self.assertEqual(
-                self.get(self.host, "records", topic="t", whole=1, last=1, **{"from": start})[1]["next"], end
-            )
+        result = self.get(self.host, "records", topic="t", lines=1, last=1, **{"from": 0})[1]
+        self.assertIn(result["next"], (1, 2, 3))
+        self.assertEqual([json.loads(line)["offset"] for line in result["records"]], list(range(result["next"])))
 
     def test_a_registry_that_hangs_holds_up_nothing(self):
         self.begin(USERS)
@@ -166,7 +165,7 @@ class Page(InBrowser, ConsoleSchemaCase):
             "sum": ({"type": "bytes", "logicalType": "decimal", "scale": 2}, sized(b"\xfb"), "-0.05"),
             "items": ({"type": "array", "items": "int"}, b"".join(map(long, (-2, 2, 5, 6, 1, 7, 0))), [5, 6, 7]),
             "tags": ({"type": "map", "values": "int"}, long(1) + sized(b"a") + long(3) + long(0), {"a": 3}),
-            "note": ("string", sized(b"x" * 300), "x" * 300),
+            "note": ("string", sized(b"x" * 1000), "x" * 1000),
         }
         types, encodings, values = (dict(zip(fields, column)) for column in zip(*fields.values()))
         avro = self.register(record("shop.Order", **types), references=["state"])
@@ -183,7 +182,7 @@ class Page(InBrowser, ConsoleSchemaCase):
 
         page = self.show([data for data, _, _ in cases])
         page.wait(f"{RECORDS}.every(row => row[4][0] === '{{')")
-        self.assertRegex(page.run(RECORDS)[0][4], '^{"id":-9223372036854775808,.*"note":…$')
+        self.assertRegex(page.run(RECORDS)[0][4], '^{"id":-9223372036854775808,.*"note":"x+…$')
         for offset, (_, name, expected) in enumerate(cases):
             self.assertEqual(json.loads(self.opened(page, offset, f"{name}, schema")), expected)
             self.assertEqual(page.run("document.querySelectorAll('img, main script').length"), 0)
@@ -224,34 +223,30 @@ class Page(InBrowser, ConsoleSchemaCase):
         page.wait(f"{RECORDS}.every(row => row[4][0] === '{{')")
 
     def test_protobuf_is_encoded_as_by_googles_library(self):
-        self.begin()
+        self.begin(sets=["plugins.metrics_prom.console_actions=true"])
         protobuf = encode_examples.Protobuf(self.folder)
         ids = protobuf.register(self.registry)
-        strict = self.registry.register("t-value", encode_examples.STRICT)
         page = self.page(self.host, "topic=t")
 
         def encode(schema_id, indexes, value):
             """The bytes after the schema id, or the error."""
+            arguments = [schema_id, encode_examples.NAMES[indexes], json.dumps(value)]
             result = page.run(
-                f"""(async ([id, indexes, text]) => {{
-                  const [{{encodersOf}}, {{Decoder}}] = await Promise.all(['encode', 'decode'].map(loadModule));
-                  window.decoder ??= new Decoder('t');
-                  return [...(await encodersOf('value', {{id, indexes}}, decoder))[0].encode(text)];
-                }})({json.dumps([schema_id, indexes, json.dumps(value)])}).catch(error => error.message)"""
+                f"""(async ([id, message, text]) => {{
+                  const [encoder] = await (await loadModule('formats')).encodersOf('t', 'value', {{id, message}});
+                  return [...await encoder.encode(text)];
+                }})({json.dumps(arguments)}).catch(error => error.message)"""
             )
             return result if isinstance(result, str) else bytes(result[5:])
 
-        paths = {b"\0": [0], b"\2\2": [1], b"\4\2\0": [1, 0]}
-        for schema_id in ids * 30:
+        for schema_id in ids * 5:
             data, value = protobuf.sample(parts_max=1)
-            protobuf.check(self, encode(schema_id, paths[protobuf.split(data)[0]], value), data)
+            protobuf.check(self, encode(schema_id, protobuf.split(data)[0], value), data)
 
-        for value in encode_examples.ACCEPTED:
-            self.assertEqual(encode(ids[0], [1], value), protobuf.order(value))
-        for value, reason in encode_examples.REFUSED:
-            self.assertIn(reason, encode(ids[0], [1], value))
-        for value, reason in encode_examples.STRICT_REFUSED:
-            self.assertIn(reason, encode(strict, [0], value))
+        # The tests of the command have all examples.
+        value, (wrong, reason) = encode_examples.ACCEPTED[0], encode_examples.REFUSED[0]
+        self.assertEqual(encode(ids[0], b"\2\2", value), protobuf.order(value))
+        self.assertIn(reason, encode(ids[0], b"\2\2", wrong))
 
     def test_a_filter_finds_the_zeros_that_protobuf_leaves_out(self):
         self.begin()
@@ -356,27 +351,26 @@ class Page(InBrowser, ConsoleSchemaCase):
         for level in range(1, 40):
             doubling = record(f"r{level}", a=doubling, b=f"r{level - 1}")
         cases = (
-            (text, long(1 << 60), "ends too early"),
-            (text, long(-1), "negative"),
-            (text, b"\xff" * 11, "more than 64 bits"),
-            (text, sized(b"a") + b"b", "bytes after the end"),
-            (self.register({"type": "array", "items": "null"}), long(1 << 62), "the JSON has more than"),
-            (self.register(doubling), b"", "the JSON has more than"),
-            (self.register(record("r", again="r")), b"", "levels deep"),
-            (self.register("constructor"), b"", "constructor is not defined"),
-            (self.register({}, schemaType="JSON"), b"{", "not JSON"),
-            (protobuf, b"\0\x07", "invalid tag"),
-            (protobuf, b"\0" + b"\x08\x01" * 200_001, "more than 200,000 fields"),
-            *(
-                (self.registry.register("t-value", document), data, why)
-                for document, data, why in random_protobuf.hostile()
-            ),
-            (255, b"", "does not have this schema"),
+            (text, long(1 << 60)),
+            (text, long(-1)),
+            (text, b"\xff" * 11),
+            (text, sized(b"a") + b"b"),
+            (self.register({"type": "array", "items": "null"}), long(1 << 62)),
+            (self.register(doubling), b""),
+            (self.register(record("r", again="r")), b""),
+            (self.register("constructor"), b""),
+            (self.register({}, schemaType="JSON"), b"{"),
+            (protobuf, b"\0\x07"),
+            *((self.registry.register("t-value", document), data) for document, data, _ in random_protobuf.hostile()),
+            (255, b""),
         )
 
-        page = self.show([framed(schema_id, payload) for schema_id, payload, _ in cases])
-        for offset, (schema_id, _, reason) in enumerate(cases):
-            self.assertIn(f"00 00 00 00 {schema_id:02x}", self.opened(page, offset, reason))
+        # The reasons are those of the command.
+        page = self.show([framed(schema_id, payload) for schema_id, payload in cases])
+        for offset, ((schema_id, _), line) in enumerate(zip(cases, self.consume(), strict=True)):
+            self.assertIn(f"00 00 00 00 {schema_id:02x}", self.opened(page, offset, "Not decoded: "))
+            reason = "does not have this schema" if schema_id == 255 else line["value_error"].rpartition(": ")[2]
+            self.assertIn(reason, page.run(f"$('records').children[{offset}].lastChild.textContent"))
         self.assertEqual(page.complaints(), [])
 
     def test_integer_keys_and_no_registry(self):

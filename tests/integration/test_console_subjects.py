@@ -125,13 +125,13 @@ class Page(InBrowser, ConsoleRequests, harness.TestCase):
         cases = [case for case in cases if case[2] not in ([1, 2, 3], "AQ==")]
         page = self.page(self.host, "topic=t")
 
-        for document, data, value in cases:
-            arguments = json.dumps([document["schema"], json.dumps(value)])
-            script = f"""loadModule('encode').then(({{avroEncoder}}) => {{
-                const [schema, text] = {arguments};
-                return hex(avroEncoder('value', 1, [schema]).encode(text), '');
+        for number, (document, data, value) in enumerate(cases):
+            schema_id = self.api.register(f"s{number}", document["schema"])
+            script = f"""loadModule('formats').then(async ({{encodersOf}}) => {{
+                const [encoder] = await encodersOf('t', 'value', {{id: {schema_id}}});
+                return hex(await encoder.encode({json.dumps(json.dumps(value))}), '');
             }})"""
-            self.assertEqual(page.run(script), framed(1, data).hex(), (document, value))
+            self.assertEqual(page.run(script), framed(schema_id, data).hex(), (document, value))
 
 
 if __name__ == "__main__":

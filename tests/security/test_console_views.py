@@ -18,7 +18,7 @@ VALUES = f"{RECORDS}.map(row => row[4])"
 # The network fails after the first step of an export.
 BREAK_EXPORT = """window.realFetch = fetch;
     fetch = (url, ...rest) =>
-        /from=[1-9].*whole=1/.test(url) ? Promise.reject(new TypeError()) : realFetch(url, ...rest)"""
+        /from=[1-9].*lines=1/.test(url) ? Promise.reject(new TypeError()) : realFetch(url, ...rest)"""
 
 # The number of lines that the text of each principal takes.
 PRINCIPAL_LINES = """[...document.querySelectorAll('#acls td:first-child, #quotas td:first-child')].map(cell => {

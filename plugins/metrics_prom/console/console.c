@@ -293,7 +293,8 @@ static const struct {
                 {"schema", console_schema},   {"moves", console_moves},
                 {"clients", console_clients}, {"subjects", console_subjects},
                 {"session", console_session}, {"quotas", console_users},
-                {"rights", console_rights},   {"settings", console_settings}};
+                {"rights", console_rights},   {"settings", console_settings},
+                {"outline", console_outline}, {"filter", console_filter}};
 
 /* Look up the broker. It is available from when the node is ready until it drains. */
 static int find_broker(struct console *console, struct sti_err *err)
@@ -498,8 +499,19 @@ struct console *console_new(const struct sti_host *host, uint64_t total, uint64_
     return console;
 }
 
+/* The console needs the interface, so the binding stays valid. */
+static void on_serde(void *arg, const struct sti_binding *binding)
+{
+    struct console *console = arg;
+    if (console->serde.vtable == NULL && binding->vtable->major == STI_SERDE_MAJOR &&
+        binding->vtable->minor == STI_SERDE_MINOR) {
+        console->serde = *binding;
+    }
+}
+
 int console_start(struct console *console, bool peers, struct sti_err *err)
 {
+    console->host->each(console->host->ctx, STI_SERDE_ID, on_serde, console);
     console->host->strand_init(console->host->ctx, &console->strand);
     console->started = true;
     pool_publish(&console->places, console->host);

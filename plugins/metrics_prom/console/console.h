@@ -1,7 +1,7 @@
 /* console.h -- the data of the web console, as JSON. It uses no HTTP library.
  *
  * A query has a name and arguments. Queries run on the executor, one after the other. Only records
- * are read and decoded beside them, on one thread for each client. Clients take turns, and each has
+ * are read beside them, on one thread for each client. Clients take turns, and each has
  * a share of the places for queries; further ones are refused at once. Every result has a limit
  * on its rows.
  *
@@ -24,9 +24,12 @@
  *     records  topic, partition, from,    one step of a search, see records.c
  *              time, to, key, keys,
  *              text, limit, last, since,
- *              until, keyless
+ *              until, keyless, filter,
+ *              decode, lines
  *     record   topic, partition, offset,  a piece of the key, value and headers of one record
- *              pos
+ *              pos, decode, schemas_of
+ *     filter   topic, filter              nothing, or the mistake in a filter, see codecs.c
+ *     outline  topic, id, message         the format of a schema, and its messages
  *     schema   topic, id                  a schema from the registry, see schemas.c
  *     users    find                       the users
  *     acls     find                       the ACL rules

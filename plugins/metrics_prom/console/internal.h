@@ -12,12 +12,14 @@
 #include "streamit/broker.h"
 #include "streamit/engine.h"
 #include "streamit/peer.h"
+#include "streamit/serde.h"
 
 enum {
-    CONSOLE_ROWS_MAX = 1000,  /* rows of one result */
-    CONSOLE_READERS_MAX = 4,  /* clients whose records are read at the same time */
-    CONSOLE_ACTION_MS = 8000, /* timeout of an action; a drain waits for 10 s */
-    CONSOLE_TIMEOUT_MS = 3000 /* timeout of a query */
+    CONSOLE_ROWS_MAX = 1000,      /* rows of one result */
+    CONSOLE_PREVIEW_BYTES = 1000, /* of a decoded key or value in a list */
+    CONSOLE_READERS_MAX = 4,      /* clients whose records are read at the same time */
+    CONSOLE_ACTION_MS = 8000,     /* timeout of an action; a drain waits for 10 s */
+    CONSOLE_TIMEOUT_MS = 3000     /* timeout of a query */
 };
 
 enum { CONSOLE_SAMPLE_MS = 5000, CONSOLE_SAMPLES = 180 };
@@ -42,6 +44,7 @@ struct console {
     const struct sti_host *host;
     struct sti_binding broker; /* vtable NULL: not looked up yet. @thread strand */
     struct sti_binding peer;   /* vtable NULL: a standalone node */
+    struct sti_binding serde;  /* vtable NULL: the node lacks that plugin */
     struct peer_claim claim;
     struct console_peer *peers;  /* @thread strand */
     struct list logins;          /* wait in the broker. @thread strand */
@@ -111,6 +114,21 @@ bool console_may_describe(struct console_query *q);
  * @return STI_OK, STI_E_PERMISSION_DENIED, STI_E_INVALID_ARGUMENT */
 int console_records_check(const struct console_query *q, struct sti_err *err);
 
+/* Check that a topic exists, and that the caller may describe it. Errors are in q->err. */
+int console_topic_check(struct console_query *q, const char *topic);
+/* The same, and also check the argument `id`, and the right to read. */
+int console_schema_check(struct console_query *q, const char *topic);
+/* @return STI_OK, or STI_E_UNSUPPORTED if the node cannot decode or filter records */
+int console_serde_check(const struct console_query *q, struct sti_err *err);
+
+/* Bytes as a string of hex digits. */
+json_t *console_hex(const uint8_t *data, size_t len);
+/* A record with the start of its key and value, if `pos` is -1. Otherwise with the piece of its
+ * key, value and headers that begins there. */
+json_t *console_row(const struct sti_record *record, int64_t pos);
+/* Like the first form, and then an object for the decoded key, and one for the value. */
+json_t *console_decoded_row(const struct sti_serde_row *row);
+
 /* Get an argument. @return NULL if it is missing */
 const char *console_arg(const struct console_query *q, const char *name);
 /* Get an argument as a number. @return `otherwise` if it is missing or not a number */
@@ -169,6 +187,8 @@ void console_transactions(struct console_query *q);
 void console_plugins(struct console_query *q);
 void console_session(struct console_query *q);
 void console_schema(struct console_query *q);
+void console_outline(struct console_query *q);
+void console_filter(struct console_query *q);
 void console_subjects(struct console_query *q);
 void console_records(struct console_query *q); /* also for `record` */
 void console_users(struct console_query *q);   /* also for `acls` and `quotas` */
@@ -177,6 +197,7 @@ void console_rights(struct console_query *q);
 /* Check an action and its arguments, and run it. */
 void console_act(struct console_query *q);
 void console_produce(struct console_query *q);
+void console_encode(struct console_query *q);
 void console_user_create(struct console_query *q);
 void console_user_delete(struct console_query *q);
 void console_rules_change(struct console_query *q);

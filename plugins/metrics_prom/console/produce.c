@@ -223,12 +223,6 @@ static int client_open(struct produce *work, struct sti_err *err)
     return work->gateway->open(binding.self, &login, &callbacks, work, &work->client, err);
 }
 
-static void on_topic(void *arg, const struct sti_topic_info *topic)
-{
-    (void)arg;
-    (void)topic;
-}
-
 /* The gateway would create a missing topic. It also reports and audits the lack of a right. */
 static int topic_check(struct console_query *q)
 {
@@ -237,8 +231,7 @@ static int topic_check(struct console_query *q)
         return STI_OK;
     }
 
-    return console_broker(q)->describe_topic(q->console->broker.self, &q->request, name, on_topic,
-                                             NULL, &q->err);
+    return console_topic_check(q, name);
 }
 
 void console_produce(struct console_query *q)

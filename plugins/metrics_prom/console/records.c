@@ -8,15 +8,16 @@
  * between two steps, and a search ends when its caller stops asking. With `keys=int`, `key` is
  * a decimal number, and matches binary integers.
  *
- * The node decodes no record, so the page applies its filter itself. It asks with `whole`: the step
- * then returns many records as `record` does. `key` and `contains` only leave out records that
- * cannot match. A record passes `contains` if it has that text in any case, or may show it after
- * decoding. With `whole`, a part with a schema id also passes `key` and `text`.
+ * With `decode` or a `filter`, the batches go to streamit.serde, and the result has "decoded". Each
+ * row then ends with its decoded key and value; with `lines` it is a line of `streamit consume`
+ * instead. The result names a `problem` if the filter could not read a record, and has a warning or
+ * null for each of its `conditions`. Any other result says whether a record `has_schemas`.
  *
  * With `since` or `until`, only records with a timestamp in that range match; `until` is exclusive.
  * With `keyless`, the step returns no records, and counts those without a key.
  *
- * `record` returns the bytes of one record, in pieces.
+ * `record` returns the bytes of one record, in pieces. With `decode` it returns a row as above,
+ * with all of the JSON. A dead letter may need the schemas of its source, which is `schemas_of`.
  *
  * One batch can take a second to decompress. So the work leaves the strand, and has a slot in
  * console->readers from its first fetch until its result is built. A client thus uses one thread,
@@ -30,19 +31,17 @@
 
 #include "lib/base/cursor.h"
 #include "lib/base/xalloc.h"
-#include "streamit/record_batch.h"
+#include "streamit/schema_id.h"
 
 enum {
     RECORDS_MAX = 50,
-    WHOLE_RECORDS_MAX = 4000,
-    WHOLE_BYTES = 256 << 10, /* of the records of a step; the last one may exceed it */
+    LINES_BYTES = 256 << 10, /* of the lines of a step; the last one may exceed it */
+    DECODED_BYTES = 4 << 20, /* of the JSON of a whole key or value */
     STEP_US = 25000,
     STEP_BYTES = 8 << 20,                 /* of stored batches */
     FETCH_BYTES = 1 << 20,                /* one batch may be larger, up to the topic's limit */
     INFLATED_BYTES = STI_BATCH_SMALL_MAX, /* a batch that decompresses to more is skipped */
-    TEXT_BYTES = 256,       /* of a text to find; it bounds the worst case of memmem */
-    SHOWN_BYTES = 256,      /* of a key or a value in a list */
-    PIECE_BYTES = 256 << 10 /* of each part of a whole record */
+    TEXT_BYTES = 256 /* of a text to find; it bounds the worst case of memmem */
 };
 
 struct records {
@@ -55,12 +54,9 @@ struct records {
     struct sti_list_offsets_row seek_row;
     struct sti_list_offsets_row *seek_rows[1];
     struct sti_batch_iter iter;
-    const char *key, *text;    /* NULL: any */
-    char contains[TEXT_BYTES]; /* in lower case */
-    size_t key_len, text_len, contains_len, limit;
-    bool contains_slash, contains_non_ascii;
-    bool last, whole, key_is_integer;
-    size_t whole_bytes;
+    const char *key, *text; /* NULL: any */
+    size_t key_len, text_len, limit;
+    bool last, key_is_integer, has_schemas;
     int64_t key_integer;
     int64_t pos;         /* of the piece of a whole record; -1 for a list */
     int64_t start, end;  /* of the committed records of the partition */
@@ -71,74 +67,13 @@ struct records {
     int64_t skipped; /* records in batches that are too large */
     uint64_t began_us, bytes;
     json_t *out;
+
+    struct sti_serde_decode decode; /* it is used if it has a size */
+    uint8_t *joined;                /* its batches, if the fetch has several slices */
+    size_t lines_bytes;
+    json_t *conditions, *problem;
     struct sti_err err;
 };
-
-/* ---- records as JSON ----------------------------------------------------------------------- */
-
-static json_t *hex_of(const uint8_t *data, size_t len)
-{
-    static const char digits[] = "0123456789abcdef";
-    char *hex = malloc(2 * len + 1);
-    if (hex == NULL) {
-        return NULL;
-    }
-
-    for (size_t i = 0; i < len; i++) {
-        hex[2 * i] = digits[data[i] >> 4];
-        hex[2 * i + 1] = digits[data[i] & 15];
-    }
-
-    json_t *out = json_stringn_nocheck(hex, 2 * len);
-    free(hex);
-    return out;
-}
-
-/* The first bytes as JSON: [length, text], or [length, null, hex digits] if they are not text, or
- * null for NULL. */
-static json_t *bytes_of(const uint8_t *data, size_t len)
-{
-    size_t shown = MIN(len, SHOWN_BYTES), cut = shown;
-    if (data == NULL) {
-        return json_null();
-    }
-
-    while (cut < len && cut > shown - 4 && (data[cut] & 0xc0) == 0x80) {
-        cut--; /* do not split a UTF-8 character */
-    }
-
-    json_t *text = json_stringn((const char *)data, cut);
-    if (text != NULL) {
-        return json_pack("[I,o]", (json_int_t)len, text);
-    }
-
-    /* Few bytes fill a line as hex digits, but the page decodes those after a schema id. */
-    bool may_have_schema = len > 0 && data[0] == 0;
-    size_t hex_len = may_have_schema ? shown : MIN(shown, SHOWN_BYTES / 4);
-    return json_pack("[I,n,o]", (json_int_t)len, hex_of(data, hex_len));
-}
-
-/* The bytes from `pos` on as JSON: [length of all, hex digits], or null for NULL. */
-static json_t *piece_of(const uint8_t *data, size_t len, int64_t pos)
-{
-    size_t from = (size_t)MIN((uint64_t)pos, len);
-    return data == NULL ? json_null()
-                        : json_pack("[I,o]", (json_int_t)len,
-                                    hex_of(data + from, MIN(len - from, PIECE_BYTES)));
-}
-
-static json_t *record_json(const struct records *work, const struct sti_record *record)
-{
-    json_int_t offset = record->offset, timestamp = record->timestamp;
-
-    return work->pos < 0
-               ? json_pack("[I,I,o,o]", offset, timestamp, bytes_of(record->key, record->key_len),
-                           bytes_of(record->value, record->value_len))
-               : json_pack("[I,I,o,o,o]", offset, timestamp,
-                           piece_of(record->key, record->key_len, work->pos),
-                           piece_of(record->value, record->value_len, work->pos),
-                           piece_of(record->headers, record->headers_len, work->pos));
-}
 
 /* ---- searching ----------------------------------------------------------------------------- */
 
@@ -167,64 +102,6 @@ static bool has_key(const struct records *work, const uint8_t *key, size_t len)
     return bits == (uint64_t)work->key_integer;
 }
 
-/* True if a key or value has a schema id, and the page decides whether it matches. */
-static bool defer_to_page(const struct records *work, const uint8_t *data, size_t len)
-{
-    if (!work->whole || data == NULL || len < 5 || data[0] != 0) {
-        return false;
-    }
-
-    struct cursor in = cursor_of_bytes(data + 1, len - 1);
-    return (int32_t)cursor_get32(&in) > 0;
-}
-
-static void lower_case_copy(char *out, const uint8_t *data, size_t len)
-{
-    for (size_t i = 0; i < len; i++) {
-        out[i] = (char)(data[i] >= 'A' && data[i] <= 'Z' ? data[i] + ('a' - 'A') : data[i]);
-    }
-}
-
-/* Search for `contains` in pieces that overlap, so that memmem can do the work. */
-static bool has_text_in_any_case(const struct records *work, const uint8_t *data, size_t len)
-{
-    char piece[16 * TEXT_BYTES];
-
-    for (size_t at = 0; at < len; at += sizeof piece - TEXT_BYTES) {
-        size_t piece_len = MIN(len - at, sizeof piece);
-        lower_case_copy(piece, data + at, piece_len);
-        if (memmem(piece, piece_len, work->contains, work->contains_len) != NULL) {
-            return true;
-        }
-    }
-    return false;
-}
-
-/* True if an escape of JSON may stand for a character of `contains`. */
-static bool has_escape(const struct records *work, const uint8_t *data, size_t len)
-{
-    const uint8_t *at = len > 0 ? memchr(data, '\\', len) : NULL;
-
-    for (size_t i = at != NULL ? (size_t)(at - data) : len; i + 1 < len; i++) {
-        if (data[i] != '\\') {
-            continue;
-        }
-
-        bool is_ascii = len - i > 4 && memcmp(data + i, "\\u00", 4) == 0 && data[i + 4] < '8';
-        if (is_ascii || (data[i + 1] == 'u' && work->contains_non_ascii) ||
-            (data[i + 1] == '/' && work->contains_slash)) {
-            return true;
-        }
-    }
-    return false;
-}
-
-static bool may_contain(struct records *work, const uint8_t *data, size_t len)
-{
-    return defer_to_page(work, data, len) || has_text_in_any_case(work, data, len) ||
-           has_escape(work, data, len);
-}
-
 static bool matches(struct records *work, const struct sti_record *record)
 {
     if (record->timestamp < work->since_ms || record->timestamp >= work->until_ms) {
@@ -234,33 +111,17 @@ static bool matches(struct records *work, const struct sti_record *record)
         work->keyless += record->key == NULL;
         return false;
     }
-    if (work->contains_len > 0 && !may_contain(work, record->key, record->key_len) &&
-        !may_contain(work, record->value, record->value_len) &&
-        !has_text_in_any_case(work, record->headers, record->headers_len)) {
-        return false;
-    }
-    if (work->key == NULL && work->text == NULL) {
-        return true;
-    }
-
-    if (!work->key_is_integer && defer_to_page(work, record->key, record->key_len)) {
-        return true;
-    }
     if (work->key != NULL && !has_key(work, record->key, record->key_len)) {
         return false;
     }
-
-    if (work->text == NULL || defer_to_page(work, record->value, record->value_len)) {
-        return true;
-    }
-    return has_text(work, record->key, record->key_len) ||
+    return work->text == NULL || has_text(work, record->key, record->key_len) ||
            has_text(work, record->value, record->value_len) ||
            has_text(work, record->headers, record->headers_len);
 }
 
 static bool is_full(const struct records *work)
 {
-    if (work->whole_bytes >= WHOLE_BYTES) {
+    if (work->lines_bytes >= LINES_BYTES) {
         return true;
     }
     return !work->last && json_array_size(work->out) >= work->limit;
@@ -282,19 +143,29 @@ static bool is_over(const struct records *work)
     return has_advanced && (work->bytes >= STEP_BYTES || used_us(work) >= STEP_US);
 }
 
-static int result_add(struct records *work, const struct sti_record *record)
+/* It takes over `row`. */
+static int row_add(struct records *work, json_t *row)
 {
-    if (json_array_append_new(work->out, record_json(work, record)) != 0) {
+    if (json_array_append_new(work->out, row) != 0) {
         return sti_err_set(&work->err, STI_E_NO_MEMORY, "no memory to show a record");
     }
     if (json_array_size(work->out) > work->limit) {
         (void)json_array_remove(work->out, 0);
     }
-
-    if (work->whole) {
-        work->whole_bytes += (size_t)record->key_len + record->value_len + record->headers_len;
-    }
     return STI_OK;
+}
+
+static bool names_schema(const struct sti_record *record, bool is_key)
+{
+    struct sti_schema_id id;
+    return sti_schema_id_read(record, is_key, &id, NULL) == STI_OK &&
+           (id.has_guid || id.number > 0);
+}
+
+static int result_add(struct records *work, const struct sti_record *record)
+{
+    work->has_schemas |= names_schema(record, true) || names_schema(record, false);
+    return row_add(work, console_row(record, work->pos));
 }
 
 /* Add the matches of one batch to the result. With `last`, a batch can have a million of them, so
@@ -396,6 +267,19 @@ static void respond(struct console_query *q)
     }
 }
 
+static json_t *result_of(const struct records *work)
+{
+    bool is_decoded = work->decode.struct_size > 0;
+
+    return json_pack(
+        "{s:I,s:I,s:I,s:I,s:I,s:O,s:o*,s:o*,s:o*,s:O*,s:O*}", "start", (json_int_t)work->start,
+        "end", (json_int_t)work->end, "from", (json_int_t)work->from, "next",
+        (json_int_t)work->next, "skipped", (json_int_t)work->skipped, "records", work->out,
+        "keyless", work->keyless < 0 ? NULL : json_integer(work->keyless), "has_schemas",
+        work->has_schemas ? json_true() : NULL, "decoded", is_decoded ? json_true() : NULL,
+        "conditions", work->conditions, "problem", work->problem);
+}
+
 /* Free the slot. The query ends on the strand, where its client pays for the time that it took. */
 static void finish(struct records *work, int rc)
 {
@@ -403,15 +287,10 @@ static void finish(struct records *work, int rc)
 
     q->status = rc;
     q->err = work->err;
-    q->work =
-        rc != STI_OK
-            ? NULL
-            : console_dump(json_pack(
-                  "{s:I,s:I,s:I,s:I,s:I,s:O,s:o*}", "start", (json_int_t)work->start, "end",
-                  (json_int_t)work->end, "from", (json_int_t)work->from, "next",
-                  (json_int_t)work->next, "skipped", (json_int_t)work->skipped, "records",
-                  work->out, "keyless", work->keyless < 0 ? NULL : json_integer(work->keyless)));
+    q->work = rc != STI_OK ? NULL : console_dump(result_of(work));
     json_decref(work->out);
+    json_decref(work->conditions);
+    json_decref(work->problem);
     sti_batch_iter_fini(&work->iter);
     fair_queue_leave(&q->console->readers, work->fair_task.client_key);
     free(work);
@@ -427,6 +306,85 @@ static void post(struct records *work, void (*run)(struct sti_task *task))
 
 static void fetch(struct records *work);
 
+/* End the work on one fetch, which has begun at the offset `before`. */
+static void fetch_end(struct records *work, int64_t before, int rc)
+{
+    sti_fetch_release(&work->fetch);
+    if (rc != STI_OK || work->next == before || is_over(work)) {
+        finish(work, rc);
+    } else {
+        fetch(work);
+    }
+}
+
+static void on_row(struct sti_serde_decode *call, const struct sti_serde_row *row)
+{
+    struct records *work = call->user;
+
+    work->lines_bytes += row->line_len;
+    (void)row_add(work, row->line != NULL ? json_stringn(row->line, row->line_len)
+                                          : console_decoded_row(row));
+}
+
+static void on_condition(struct sti_serde_decode *call, uint32_t index, const char *warning)
+{
+    struct records *work = call->user;
+    char name[16];
+
+    (void)snprintf(name, sizeof name, "%u", index);
+    if (!json_is_null(json_object_get(work->conditions, name))) {
+        (void)json_object_set_new(work->conditions, name,
+                                  warning == NULL ? json_null() : console_text(warning));
+    }
+}
+
+static void on_decoded(struct sti_serde_decode *call)
+{
+    struct records *work = call->user;
+    int rc = work->err.code; /* of row_add */
+
+    if (call->status == STI_E_MESSAGE_TOO_LARGE) {
+        work->skipped += call->next - call->from;
+    } else if (call->status != STI_OK) {
+        rc = call->status;
+        work->err = call->err;
+    }
+    if (call->undecided_count > 0 && work->problem == NULL) {
+        work->problem = json_pack("[I,o]", (json_int_t)call->undecided_offset,
+                                  console_text(call->undecided_err.msg));
+    }
+
+    free(work->joined);
+    work->joined = NULL;
+    work->next = call->next;
+    work->bytes += call->batches_len;
+    fetch_end(work, call->from, rc);
+}
+
+static int decode_begin(struct records *work)
+{
+    const struct sti_binding *serde = &work->query->console->serde;
+    struct sti_serde_decode *call = &work->decode;
+
+    call->batches = work->row.slices->data;
+    call->batches_len = (size_t)work->row.slices->len;
+    if (work->row.slice_count > 1) {
+        call->batches = work->joined =
+            slices_join(work->row.slices, work->row.slice_count, &call->batches_len);
+    }
+    call->aborted = sti_fetch_aborted(&work->row, &call->aborted_count);
+    call->from = work->next;
+    call->to = work->to;
+    call->rows_max = work->last ? 0 : (uint32_t)(work->limit - json_array_size(work->out));
+
+    int rc = call->batches == NULL ? STI_E_NO_MEMORY
+                                   : sti_serde_of(serde)->decode(serde->self, call, &work->err);
+    if (rc != STI_OK) {
+        free(work->joined);
+    }
+    return rc;
+}
+
 static void fetched(struct sti_task *task)
 {
     struct records *work = STI_CONTAINER_OF(task, struct records, fair_task.task);
@@ -434,6 +392,11 @@ static void fetched(struct sti_task *task)
     int rc = work->row.status;
     if (rc != STI_OK) {
         work->err = work->row.err;
+    } else if (work->row.slice_count > 0 && work->decode.struct_size > 0) {
+        rc = decode_begin(work);
+        if (rc == STI_OK) {
+            return;
+        }
     } else if (work->row.slice_count > 0) {
         rc = slices_search(work, work->row.slices, work->row.slice_count);
     } else if (work->next == work->from && work->next < MIN(work->to, work->local_start)) {
@@ -443,12 +406,7 @@ static void fetched(struct sti_task *task)
                          (long long)work->next);
     }
 
-    sti_fetch_release(&work->fetch);
-    if (rc != STI_OK || work->next == before || is_over(work)) {
-        finish(work, rc);
-    } else {
-        fetch(work);
-    }
+    fetch_end(work, before, rc);
 }
 
 static void on_fetched(struct sti_fetch *call)
@@ -588,12 +546,43 @@ static bool has_integer_key(const struct console_query *q)
     return console_arg(q, "key") != NULL && format != NULL && strcmp(format, "int") == 0;
 }
 
+static bool wants_decoding(const struct console_query *q)
+{
+    return json_object_get(q->args, "filter") != NULL || console_number(q, "decode", 0) != 0 ||
+           console_number(q, "lines", 0) != 0;
+}
+
+/* An argument without effect would give the wrong records. */
+static int arguments_check(const struct console_query *q, struct sti_err *err)
+{
+    if (console_arg(q, "whole") != NULL) {
+        return sti_err_set(
+            err, STI_E_INVALID_ARGUMENT,
+            "this page is older than the node: open the console of an upgraded node");
+    }
+    if (json_is_null(json_object_get(q->args, "filter"))) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "filter: expected UTF-8 without a zero byte");
+    }
+
+    bool is_plain = console_arg(q, "key") != NULL || console_arg(q, "text") != NULL ||
+                    console_number(q, "keyless", 0) != 0;
+    if (is_plain && wants_decoding(q)) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "key, text and keyless cannot be combined with filter, decode or lines");
+    }
+    return STI_OK;
+}
+
 static int find_ends(struct console_query *q, struct ends *ends, struct sti_err *err)
 {
     const char *topic = console_arg(q, "topic");
     int32_t self = q->console->host->node->node_id;
 
     int rc = console_records_check(q, err);
+    if (rc == STI_OK) {
+        rc = arguments_check(q, err);
+    }
     if (rc != STI_OK) {
         return rc;
     }
@@ -602,8 +591,7 @@ static int find_ends(struct console_query *q, struct ends *ends, struct sti_err 
     if (has_integer_key(q) && console_number(q, "key", 0) != console_number(q, "key", 1)) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "the key to find is not a 64-bit integer");
     }
-    if (json_string_length(json_object_get(q->args, "text")) > TEXT_BYTES ||
-        json_string_length(json_object_get(q->args, "contains")) > TEXT_BYTES) {
+    if (json_string_length(json_object_get(q->args, "text")) > TEXT_BYTES) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "the text to find has more than %d bytes",
                            TEXT_BYTES);
     }
@@ -625,7 +613,13 @@ static int find_ends(struct console_query *q, struct ends *ends, struct sti_err 
     if (ends->leader != self) {
         return sti_err_set(err, STI_E_NOT_LEADER, "node %d leads the partition", ends->leader);
     }
-    return STI_OK;
+
+    const char *source = console_arg(q, "schemas_of");
+    if (source != NULL) {
+        rc = console_broker(q)->authorize(q->console->broker.self, &q->request, STI_OP_READ,
+                                          STI_RESOURCE_TOPIC, source, err);
+    }
+    return rc == STI_OK && wants_decoding(q) ? console_serde_check(q, err) : rc;
 }
 
 static int64_t clamp(int64_t value, int64_t low, int64_t high)
@@ -647,26 +641,47 @@ static void range_set(struct records *work)
         int64_t limit = clamp(console_number(q, "limit", RECORDS_MAX), 1, RECORDS_MAX);
         work->to = clamp(console_number(q, "to", work->end), work->start, work->end);
         work->from = clamp(console_number(q, "from", work->to - limit), work->start, work->to);
-        work->limit = work->whole ? WHOLE_RECORDS_MAX : (size_t)limit;
-        work->pos = work->whole ? 0 : -1;
+        work->limit = (size_t)limit;
+        work->pos = -1;
     }
 
     work->next = work->from;
 }
 
-/* find_ends has checked the length of the text. */
-static void contains_set(struct records *work)
+static void decode_prepare(struct records *work)
 {
-    const char *text = console_arg(work->query, "contains");
-    if (text == NULL) {
-        return;
-    }
+    struct console_query *q = work->query;
+    const char *keys = console_arg(q, "keys"), *filter = console_arg(q, "filter");
+    const char *source = console_arg(q, "schemas_of");
+    bool has_lines = console_number(q, "lines", 0) != 0;
 
-    work->contains_len = strlen(text);
-    lower_case_copy(work->contains, (const uint8_t *)text, work->contains_len);
-    for (const char *at = text; *at != '\0'; at++) {
-        work->contains_slash = work->contains_slash || *at == '/';
-        work->contains_non_ascii = work->contains_non_ascii || (uint8_t)*at >= 0x80;
+    work->conditions = json_object();
+    work->decode = (struct sti_serde_decode){
+        .struct_size = sizeof work->decode,
+        .flags = has_lines ? STI_SERDE_LINES : STI_SERDE_PARTS,
+        .request = &q->request,
+        .topic = source != NULL && !has_lines ? source : console_arg(q, "topic"),
+        .filter = filter != NULL && filter[0] != '\0' ? filter : NULL,
+        .since_ms = work->since_ms,
+        .until_ms = work->until_ms,
+        .partition = (int32_t)console_number(q, "partition", 0),
+        .bytes_max = has_lines ? LINES_BYTES : 0,
+        .part_bytes_max = work->pos < 0 ? CONSOLE_PREVIEW_BYTES : DECODED_BYTES,
+        .inflated_max = INFLATED_BYTES,
+        .visit = on_row,
+        .visit_condition = on_condition,
+        .done = on_decoded,
+        .user = work};
+
+    if (keys != NULL && strcmp(keys, "int") == 0) {
+        work->decode.flags |= STI_SERDE_INTEGER_KEY;
+    }
+    if (work->since_ms == 0 && work->until_ms == 0) {
+        work->decode.since_ms = 1; /* the range is empty, and two zeros would mean all */
+    }
+    if (has_lines) {
+        work->last = false;
+        work->limit = LINES_BYTES; /* so only their bytes end the step */
     }
 }
 
@@ -699,13 +714,14 @@ void console_records(struct console_query *q)
     work->key_integer = console_number(q, "key", 0);
     work->text = console_arg(q, "text");
     work->text_len = work->text == NULL ? 0 : strlen(work->text);
-    work->whole = console_number(q, "whole", 0) != 0;
-    work->last = !work->whole && console_number(q, "last", 0) != 0;
+    work->last = console_number(q, "last", 0) != 0;
     work->since_ms = console_number(q, "since", INT64_MIN);
     work->until_ms = console_number(q, "until", INT64_MAX);
     work->keyless = console_number(q, "keyless", 0) != 0 ? 0 : -1;
-    contains_set(work);
     range_set(work);
+    if (wants_decoding(q)) {
+        decode_prepare(work);
+    }
     work->fair_task.client_key = client_key_of(&q->request);
     work->fair_task.task.run = begin;
     fair_queue_enter(&q->console->readers, &work->fair_task);

@@ -3,7 +3,7 @@
 // Only a button opens a dialog, and only its submit button acts. No address does either, because other pages can link
 // to any address. actions.c has the requests.
 
-import {Decoder, utf8} from './decode.js';
+import {loadDecoded} from './decoded.js';
 import {formatted, loadRecord, recordOf, sourceOf} from './record.js';
 
 // For the dialogs of other modules.
@@ -232,12 +232,12 @@ function withLength(data) {
   return [Uint8Array.of(...length, n), data ?? ''];
 }
 
-const loadSchemas = async topic => (await loadModule('encode')).topicSchemas(topic, state.page.closing.signal);
+const loadSchemas = async topic => (await loadModule('formats')).topicSchemas(topic, state.page.closing.signal);
 
 // `fields` are those for the key, the value and the headers. `isMeant(part, id, schemas)` is as for checkFitting.
 // @return the message for the user
 async function produce(topic, wanted, fields, isMeant) {
-  const [key, value, headers] = fields.map(one => one.data());
+  const [key, value, headers] = await Promise.all(fields.map(async one => one.data()));
   const body = new Blob([key ?? '', value ?? '', ...headers.flat().flatMap(withLength)]);
   if (body.size > RECORD_MAX) throw new Error('The console sends records of at most 16 MiB. Use streamit produce.');
 
@@ -284,18 +284,19 @@ export const send = ({topic}) => dialog(`Send a record to ${topic}`, 'Send', asy
 });
 
 // Put a key or value into its field, as JSON if it has a schema. A user gets only the schemas of a topic's own subjects,
-// so for a dead letter there are two `decoders` to try. @return why it is not shown as JSON; '' if there is no reason
-async function startEditing(input, data, decoders) {
-  const {encodersOf} = await loadModule('encode');
+// so a dead letter has two `attempts`: [topic, () => its decoded parts]. @return why it is not shown as JSON, or ''
+async function startEditing(input, data, attempts, closed) {
+  const {encodersOf} = await loadModule('formats');
   let problem = '';
 
-  for (const decoder of data ? decoders : []) {
+  for (const [topic, load] of data ? attempts : []) {
     try {
-      const decoded = await decoder.decode(data, {});
+      const decoded = (await load())[input.name === 'key' ? 0 : 1];
       if (decoded.reason && !decoded.lacksRegistry) throw new Error(decoded.reason);
+      if (decoded.isInHeader) throw new Error('a header names its schema');
       if (!decoded.id) break;
 
-      const encoders = await encodersOf(input.name, decoded, decoder), isIndented = input.rows && decoded.text.length < EDITED_MAX / 4;
+      const encoders = await encodersOf(topic, input.name, decoded, closed), isIndented = input.rows && decoded.text.length < EDITED_MAX / 4;
       const pieces = isIndented && formatted(decoded.text) || [decoded.text.replace(/[\r\n]/g, '')];
       input.offer(encoders);
       input.edit(data, element('div', '', ...pieces).textContent, encoders[0].label);
@@ -312,7 +313,7 @@ async function startEditing(input, data, decoders) {
 // `parts` is the result of loadRecord.
 export const sendAgain = ({parts, ...place}) => dialog('Correct and send again', 'Send', async view => {
   const source = sourceOf(recordOf(parts)), closed = state.page.closing.signal;
-  let record = source?.record ?? recordOf(parts);
+  let record = source?.record ?? recordOf(parts), stored = {place, parts};
   let about = 'The copy gets a new timestamp, and this record stays.';
 
   if (source) {
@@ -321,15 +322,19 @@ export const sendAgain = ({parts, ...place}) => dialog('Correct and send again',
 
     // By default, a queue group does not copy the record into its dead letter.
     if (!record.key && !record.value && !record.headers.length) {
-      record = recordOf(await loadRecord({topic, partition, offset}, () => view.open).catch(error => {
+      stored = {place: {topic, partition, offset}};
+      record = recordOf(stored.parts = await loadRecord(stored.place, () => view.open).catch(error => {
         throw new Error(`This dead letter has no copy of its record, and offset ${offset} of ${topic}-${partition} cannot be read. ${capital(error.message)}`);
       }));
     }
   }
 
-  const target = source ?? place, decoders = [...new Set([target.topic, place.topic])].map(name => new Decoder(name, closed));
+  const target = source ?? place, attempts = [...new Set([target.topic, place.topic])].map(name => {
+    let loading;
+    return [name, () => loading ??= loadDecoded({...stored.place, schemas_of: name}, stored.parts, closed)];
+  });
   const [key, value] = ['key', 'value'].map(partField), headers = headersField(record.headers);
-  const problems = await Promise.all([key, value].map(one => startEditing(one, record[one.name], decoders)));
+  const problems = await Promise.all([key, value].map(one => startEditing(one, record[one.name], attempts, closed)));
 
   const topic = field('To the topic', 'topic', {value: target.topic, required: true}), hint = having(note(''), {hidden: true});
   const partition = numberField('Partition', 'partition', {value: target.partition, placeholder: 'automatic'});
@@ -531,8 +536,8 @@ async function nextRecord({topic, partition, old, start}, view) {
   throw new Error(`${topic}-${partition} has no committed record from offset ${old} on, so there is nothing to skip.`);
 }
 
-async function excerpt(title, data, decoder) {
-  const text = data ? (await decoder.decode(data, {isPreview: true})).text ?? utf8(data) ?? hex(data.subarray(0, PREVIEW_BYTES)) : 'null';
+function excerpt(title, data, decoded) {
+  const text = data ? decoded.text ?? utf8(data) ?? hex(data.subarray(0, PREVIEW_BYTES)) : 'null';
   return element('div', '', element('h3', '', title), element('pre', '', text.length > PREVIEW_BYTES ? `${text.slice(0, PREVIEW_BYTES)} …` : text));
 }
 
@@ -579,10 +584,10 @@ async function planReset(topics, args, by, view) {
   // The next records of the other partitions are probably good ones.
   if (ranges.length > 1) throw new Error('Choose the topic and the partition of the record to skip.');
 
-  const place = await nextRecord(ranges[0], view), [key, value] = await loadRecord(place, () => view.open);
-  const decoder = new Decoder(place.topic, state.page.closing.signal);
+  const place = await nextRecord(ranges[0], view), parts = await loadRecord(place, () => view.open);
+  const decoded = await loadDecoded(place, parts, state.page.closing.signal);
   return plan([{...ranges[0], start: place.offset, offset: place.offset + 1, remark: `: the record at ${place.offset}`}],
-    await excerpt('Its key', key, decoder), await excerpt('Its value', value, decoder));
+    excerpt('Its key', parts[0], decoded[0]), excerpt('Its value', parts[1], decoded[1]));
 }
 
 export const resetGroup = ({group}) => dialog(`Reset the offsets of ${group}`, 'Preview', async view => {

@@ -1,36 +1,86 @@
 // Shows fields of records as columns, in the place of their values. This module is loaded when columns are chosen.
 
-import {compact, parseFields, parseJson, someField} from './filter.js';
-import {shownRecord} from './matches.js';
-import {loadRecord} from './record.js';
+import {loadDecoded} from './decoded.js';
+import {headersOf, loadRecord} from './record.js';
 
 const COLUMNS_MAX = 8, CELL_MAX = 256 /* characters */;
 const RECORD_MAX = 1 << 20; // bytes; a larger record keeps the preview of its value
+
+const NAME = /"(?:\\[^]|[^"\\])+"|[^\s.=~!<>()&|"']+/g, FIELD = new RegExp(`^(${NAME.source})(\\.(${NAME.source}))*$`);
+
+// Fields as a filter names them, with commas between them. @return a list of {name, subject, path}
+function parseFields(source) {
+  return (source.match(/("(\\[^]|[^"\\])*"|[^,])+/g) ?? []).map(name => name.trim()).filter(Boolean).map(name => {
+    if (!FIELD.test(name) || name === 'header') throw new Error(`Column ${name}: expected a comma between fields such as customer.city or header.source.`);
+
+    const names = name.match(NAME), subject = /^(key|value|header)$/.test(names[0]) ? names.shift() : 'value';
+    return {name, subject, path: names.map(one => one[0] === '"' ? JSON.parse(one) : one).join('.')};
+  });
+}
+
+// JSON as arrays, maps, and the texts of scalars, so that numbers keep their digits. @return undefined if it is not JSON
+function treeOf(text) {
+  try {
+    JSON.parse(text ?? '');
+  } catch {
+    return undefined;
+  }
+
+  const tokens = text.match(/"[^"\\]*(?:\\.[^"\\]*)*"|[{}[\]]|[^\s"{}[\],:]+/g);
+  let at = 0;
+  function next() {
+    const token = tokens[at++], items = [];
+    if (token !== '[' && token !== '{') return token;
+
+    while (tokens[at] !== ']' && tokens[at] !== '}') items.push(token === '[' ? next() : [JSON.parse(next()), next()]);
+    at++;
+    return token === '[' ? items : new Map(items);
+  }
+  return next();
+}
+
+function compact(node) {
+  if (node instanceof Map) return `{${[...node].map(([name, member]) => `${JSON.stringify(name)}:${compact(member)}`)}}`;
+  return Array.isArray(node) ? `[${node.map(compact)}]` : node;
+}
+
+// All nodes at a path. Without an index, it leads into all items of an array. A name may contain dots.
+function nodesAt(node, names) {
+  if (node === undefined || !names.length) return node === undefined ? [] : [node];
+  if (node instanceof Map) return names.flatMap((_, i) => nodesAt(node.get(names.slice(0, i + 1).join('.')), names.slice(i + 1)));
+  if (!Array.isArray(node)) return [];
+  return /^\d+$/.test(names[0]) ? nodesAt(node[Number(names[0])], names.slice(1)) : node.flatMap(item => nodesAt(item, names));
+}
 
 // @return the texts of all occurrences of a field
 function valuesOf(record, {subject, path}) {
   if (subject === 'header') return record.headers.filter(([name]) => name === path).map(([, value]) => value ?? 'null');
 
-  const part = record[subject], found = [];
+  const part = record[subject];
   if (!path) return [unescaped(part.text ?? 'null')];
 
-  someField(part.json ??= parseJson(part.text), path.split('.'), field => found.push(typeof field === 'string' ? field : compact(field)) > CELL_MAX);
-  return found;
+  const found = nodesAt(part.tree ??= treeOf(part.text), path.split('.')).slice(0, CELL_MAX);
+  return found.map(compact).map(text => text[0] === '"' ? JSON.parse(text) : unescaped(text));
 }
+
+const textOf = data => data && new TextDecoder('utf-8', {ignoreBOM: true}).decode(data);
 
 // `list` has the lines of recordLine, and `title` is the heading of their values. `warn(text)` shows a problem, or with '' none.
 export class Columns {
-  constructor(args, decode, list, title, warn) { having(this, {args, decode, list, title, warn, fields: [], queue: Promise.resolve()}); }
+  constructor(args, list, title, warn) { having(this, {args, list, title, warn, fields: [], queue: Promise.resolve()}); }
 
   // Only a record that its preview does not hold is loaded.
   async texts(line, fields) {
-    const {partition, row: [offset, , ...previews]} = line.record, {topic, keys} = this.args;
+    const {partition, row} = line.record, previews = row.slice(2, 4), place = {topic: this.args.topic, partition, offset: row[0]};
     if (sum(previews, part => part?.[0] ?? 0) > RECORD_MAX) return [];
 
-    const starts = previews.map(part => part && previewBytes(part));
-    const isWhole = fields.every(({subject}) => subject !== 'header') && starts.every((data, i) => data?.length === previews[i]?.[0]);
-    const parts = isWhole ? starts : await loadRecord({topic, partition, offset}, () => line.isConnected);
-    const record = await shownRecord(parts, this.decode, keys === 'int');
+    let parts = previews.map(part => part && previewBytes(part)), decoded = await row.decoded ?? [{}, {}];
+    const isWhole = i => decoded[i].format ? !decoded[i].isCut : parts[i]?.length === previews[i]?.[0];
+    if (fields.some(({subject}) => subject === 'header') || !isWhole(0) || !isWhole(1)) parts = await loadRecord(place, () => line.isConnected);
+    if (decoded.some(part => part.isCut)) decoded = await loadDecoded({...place, keys: this.args.keys}, parts, state.page.closing.signal);
+
+    const [key, value] = decoded.map((part, i) => ({text: part.text ?? textOf(parts[i])}));
+    const record = {key, value, headers: headersOf(parts[2]).map(pair => pair.map(textOf))};
     return fields.map(field => {
       const values = valuesOf(record, field);
       field.isFound ||= values.length > 0;

@@ -1,6 +1,5 @@
 // Checks that a record fits the schemas of the topic to which it is sent. This module is loaded when one is sent.
 
-import {utf8} from './decode.js';
 import {askSubjects} from './schemas.js';
 
 const REFERENCES_MAX = 100;

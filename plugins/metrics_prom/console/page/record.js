@@ -1,6 +1,6 @@
 // The view of one whole record. This module is loaded when the first record is opened.
 
-import {utf8} from './decode.js';
+import {loadDecoded} from './decoded.js';
 
 const INDENTED_MAX = 1 << 18; // characters of decoded JSON; a few bytes can decode to a million lines
 const DEAD_LETTER_PREFIXES = ['__dlq.errors.', '__streamit.errors.', '__connect.errors.']; // of queue groups, libstreamit and Kafka Connect
@@ -95,13 +95,13 @@ function dump(data) {
   return lines.join('\n') + (shown < data.length ? '\nDownload it to see the rest.' : '');
 }
 
-// A key or value. Its bytes are shown at once, and replaced when `decode` has a result.
-function dataBlock(title, data, file, decode) {
+// A key or value. Its bytes are shown at once, and replaced when the promise `decoded` has a result.
+function dataBlock(title, data, file, decoded) {
   if (!data?.length) return [element('h3', '', `${title}: ${data ? 'empty' : 'null'}`)];
   const text = utf8(data), pre = text === null ? element('pre', 'hex', dump(data)) : element('pre', '', ...formatted(text) ?? [text]);
   const label = element('span', '', `${title}, ${bytes(data.length)}`), note = having(element('p', 'warn'), {hidden: true});
 
-  decode(data).then(({text: json, format, reason, caveat}) => {
+  decoded.then(({text: json, format, reason, caveat}) => {
     if (reason) {
       say(having(note, {hidden: false}), reason);
       say(having(pre, {className: 'hex'}), dump(data));
@@ -116,9 +116,9 @@ function dataBlock(title, data, file, decode) {
 }
 
 // Load a record, while `wanted` returns true. @return its elements
-export async function recordView({topic, partition, offset, keys}, decodeKey, decodeValue, wanted) {
+export async function recordView({topic, partition, offset, keys}, wanted) {
   const [key, value, headers] = await loadRecord({topic, partition, offset}, wanted);
-  const file = `${topic}-${partition}-${offset}`;
+  const file = `${topic}-${partition}-${offset}`, decoded = loadDecoded({topic, partition, offset, keys}, [key, value, headers], state.page.closing.signal);
 
   // A dead letter goes back to its source, so the right to write there is enough.
   const source = sourceOf(recordOf([key, value, headers]));
@@ -126,10 +126,10 @@ export async function recordView({topic, partition, offset, keys}, decodeKey, de
   const rights = mayReturn ? [] : ['write topic', 'idempotent_write cluster'];
 
   return [
-    ...dataBlock('Key', key, `${file}.key`, decodeKey),
-    ...dataBlock('Value', value, `${file}.value`, decodeValue),
+    ...dataBlock('Key', key, `${file}.key`, decoded.then(parts => parts[0])),
+    ...dataBlock('Value', value, `${file}.value`, decoded.then(parts => parts[1])),
     ...headers?.length ? [element('h3', '', 'Headers'), element('pre', '', headersText(headers))] : [],
     element('h3', '', 'This record', link('Link', {topic, partition, offset, keys, open: 1}),
-      action('Send again', 'sendAgain', {topic, partition, parts: [key, value, headers]}, ...rights)),
+      action('Send again', 'sendAgain', {topic, partition, offset, parts: [key, value, headers]}, ...rights)),
     having(command('Print it', `consume --topic ${quoted(topic)} --partition ${partition} --from ${offset} --count 1 --format json`), {className: 'command read-only'})];
 }

@@ -4,6 +4,7 @@
 // ---- searching records ----
 
 const PAGE = 50 /* records */, REQUESTS = 4 /* at a time */, SEARCH_MS = 60000 /* then it pauses */, RETRIES = 5;
+const EXPORT_MAX = 100e6; // characters
 
 // One step of a search; see records.c. A node of version 0.6 ignores `since` and `until`.
 async function askRecords(args, signal) {
@@ -14,9 +15,9 @@ async function askRecords(args, signal) {
 // A search in ranges {id, low, high} of partitions. A range with a `time` begins at its first record from then on.
 // Timestamps can be out of order, so `since` and `until` only select records, and do not end a range.
 class Search {
-  constructor({topic, keys, filter, since, until}, decode, ranges, backward) {
-    const limit = Math.min(PAGE, Math.max(5, Math.ceil(2 * PAGE / ranges.length))), window = filter || until != null ? 4 * PAGE : limit;
-    having(this, {args: {topic, keys, filter, since, until}, decode, backward, limit, skipped: 0});
+  constructor({topic, keys, filter, key, text, since, until}, closed, ranges, backward) {
+    const limit = Math.min(PAGE, Math.max(5, Math.ceil(2 * PAGE / ranges.length))), window = filter || key || text || until != null ? 4 * PAGE : limit;
+    having(this, {args: {topic, keys, filter, key, text, since, until}, closed, backward, limit, skipped: 0, conditions: new Map()});
     this.cursors = ranges.map(range => ({...range, end: range.high, size: range.high - range.low, window, found: [], used: 0, steps: 0, failures: 0}));
   }
 
@@ -38,15 +39,19 @@ class Search {
     return out;
   }
 
-  // The page decodes and compares the records. It throws if the filter is invalid.
-  async loadMatcher() {
-    const {Matcher} = await loadModule('matches');
-    this.matcher ??= new Matcher(this);
-  }
+  // Why conditions of the filter could not match any record so far.
+  get warnings() { return [...new Set(this.conditions.values())].filter(Boolean); }
 
+  // Each row gets `decoded`, or the promise of it. Without a filter, the bytes are shown first, and need no decoder.
   async request(args, signal) {
-    if (args.filter) await this.loadMatcher();
-    return this.matcher ? this.matcher.read(args, signal) : askRecords(args, signal);
+    if (args.filter || args.lines) return (await loadModule('decoded')).askDecoded('records', args, signal);
+
+    const answer = await askRecords(args, signal), {records} = answer;
+    if (records.length && (answer.has_schemas || args.keys === 'int')) {
+      const loading = loadModule('decoded').then(({decodeRows}) => decodeRows(args, records, this.closed));
+      records.forEach(row => { row.decoded = loading.then(found => found.get(row[0]), () => null); });
+    }
+    return answer;
   }
 
   // A node reads only forward. So a backward search makes passes over successively earlier windows.
@@ -58,7 +63,10 @@ class Search {
     const over = answer.next >= Math.min(c.high, answer.end);
     if (!over && !(answer.next > from)) throw new Error('the leader returns no records');
     this.skipped += answer.skipped;
-    this.problem ??= answer.problem;
+    if (answer.problem) this.problem ??= `partition ${c.id}, offset ${answer.problem[0]}. ${capital(answer.problem[1])}.`;
+    for (const [index, warning] of Object.entries(answer.conditions ?? {})) {
+      if (this.conditions.get(index) !== null) this.conditions.set(index, warning);
+    }
     if (!pass) {
       c.size -= c.time == null ? 0 : Math.min(answer.from, c.high) - from;
       having(c, {time: null, low: over ? c.high : answer.next}).found.push(...answer.records);
@@ -95,7 +103,36 @@ class Search {
   }
 }
 
+// A Search that collects the lines of `streamit consume --format json`. It finds no records, so it reads on to its end.
+class Export extends Search {
+  constructor(args, ranges, stop) {
+    super(args, null, ranges, false);
+    having(this, {stop, lines: [], size: 0});
+  }
+
+  get isFull() { return this.size >= EXPORT_MAX; }
+
+  async request(args, signal) {
+    const answer = await super.request({...args, lines: 1}, signal);
+
+    this.lines.push(...answer.records);
+    this.size += sum(answer.records, line => line.length);
+    if (this.isFull) this.stop();
+    return {...answer, records: []};
+  }
+}
+
 // ---- one record ----
+
+const strictUtf8 = new TextDecoder('utf-8', {fatal: true, ignoreBOM: true});
+
+function utf8(data) {
+  try {
+    return strictUtf8.decode(data);
+  } catch {
+    return null;
+  }
+}
 
 const hex = (data, between = ' ') => Array.from(data, byte => byte.toString(16).padStart(2, '0')).join(between);
 
@@ -110,18 +147,7 @@ function unhex(digits) {
 const loadModule = name => import(`./${name}.js`)
   .catch(() => { throw new Error(`Cannot load ${name}.js. Reload the page.`); });
 
-// @return a function like Decoder.decode of decode.js
-function lazyDecoder(topic, closed) {
-  let loading;
-  return async (data, options = {}) => {
-    if (data[0] !== 0 && !options.isInteger) return {};
-
-    loading ??= loadModule('decode').then(({Decoder}) => new Decoder(topic, closed));
-    return loading.then(decoder => decoder.decode(data, options), error => ({reason: error.message}));
-  };
-}
-
-// JSON as people should see it: "Chlo\u00e9" becomes "Chloé". programs/cli/json_text.h has the rule.
+// JSON as people should see it: "Chlo\u00e9" becomes "Chloé". lib/serde/json_text.h has the rule.
 function unescaped(text) {
   if (!/^[ \t\n\r]*["{[]/.test(text)) return text;
 
@@ -148,29 +174,29 @@ function formatOfText(text, isWhole) {
 const previewBytes = ([, text, digits]) => text === null ? unhex(digits) : new TextEncoder().encode(text);
 
 // The start of a key or value: [length, text], or [length, null, hex digits], or null.
-// `label`, if there is one, gets the name of the format.
-function preview(part, decode, label = element('span')) {
+// `decoded` is a promise, as in decoded.js. `label`, if there is one, gets the name of the format.
+function preview(part, decoded, label = element('span')) {
   if (!part) return element('span', 'data dim', 'null');
 
   const [length, text] = part, data = previewBytes(part), isBinary = text === null || data[0] === 0;
   const out = isBinary ? element('span', 'data dim', hex(data)) : element('span', 'data', unescaped(text));
 
   say(label, isBinary ? 'binary' : formatOfText(text, data.length === length));
-  decode(data, {length, isPreview: true}).then(({text: json, format, reason}) => {
+  decoded.then(({text: json, format, reason, isCut} = {}) => {
     if (format) say(having(label, {className: 'data info', title: format}), format.split(',')[0].replace('JSON', 'JSON Schema'));
     if (reason) having(out, {className: 'data warn', title: visible(reason)});
-    else if (format) say(having(out, {className: 'data', title: format}), unescaped(json));
+    else if (format) say(having(out, {className: 'data', title: format}), `${unescaped(json)}${isCut ? '…' : ''}`);
   });
   return out;
 }
 
 // Its method showValue(cells) puts columns in the place of the value, or with null shows the value again.
-function recordLine({topic, keys}, decode, record) {
+function recordLine({topic, keys}, record) {
   const {partition, row: [offset, at, key, value]} = record;
-  const decodeKey = (data, options) => decode(data, {...options, isInteger: keys === 'int'});
-  const body = element('div'), format = element('span', 'data dim'), start = preview(value, decode, format);
+  const decoded = i => Promise.resolve(record.row.decoded).then(parts => parts?.[i]);
+  const body = element('div'), format = element('span', 'data dim'), start = preview(value, decoded(1), format);
   const out = element('details', '', element('summary', '', element('span', 'data dim', stamp(at)), element('span', 'data n', partition),
-    element('span', 'data n', offset), preview(key, decodeKey), start,
+    element('span', 'data n', offset), preview(key, decoded(0)), start,
     element('span', 'data dim n wide', value ? bytes(value[0]) : ''), format), body);
   out.ontoggle = async () => {
     if (!out.open) return body.replaceChildren();
@@ -178,7 +204,7 @@ function recordLine({topic, keys}, decode, record) {
 
     try {
       const {recordView} = await loadModule('record'), wanted = () => out.open && out.isConnected;
-      body.replaceChildren(...await recordView({topic, partition, offset, keys}, decodeKey, decode, wanted));
+      body.replaceChildren(...await recordView({topic, partition, offset, keys}, wanted));
     } catch (error) {
       body.replaceChildren(element('p', 'bad', error.message));
     }
@@ -207,13 +233,13 @@ function partitionTest(text, total) {
 }
 
 // The box for the fields that are shown as columns. Its method draw() fills the lines that are new in `list`.
-function columnChooser(args, decode, list, title) {
+function columnChooser(args, list, title) {
   const box = having(element('input'), {id: 'columns', type: 'search', value: args.columns ?? '', placeholder: 'status, customer.city', autocomplete: 'off', spellcheck: false});
   const problem = having(element('span', 'bad'), {role: 'alert'});
   let columns;
 
   const choose = () => loadModule('columns').then(({Columns}) => {
-    (columns ??= new Columns(args, decode, list, title, text => say(problem, text))).choose(box.value);
+    (columns ??= new Columns(args, list, title, text => say(problem, text))).choose(box.value);
   }).catch(error => say(problem, error.message));
   box.onchange = box.onsearch = () => {
     remember({columns: box.value.trim()});
@@ -261,13 +287,12 @@ function searchForm(args) {
 // `loading` is the promise of the topic. The search ends when `closed` aborts.
 function recordList(address, loading, closed) {
   const timeOf = ms => ms ? Math.max(0, Number(ms) || 0) : null, until = address.follow ? null : timeOf(address.until);
-  const args = {...address, filter: filterOf(address), until, since: address.follow ? null : timeOf(address.time)};
+  const args = {...address, filter: filterOf(address), key: null, text: null, until, since: address.follow ? null : timeOf(address.time)};
   const {topic, filter: filtered, follow} = args, backward = !!follow || !(args.time || args.offset || args.start === 'oldest');
   const [list, status, gaps, progress] = [['div', 'records'], ['span', 'status'], ['div', 'gaps'], ['progress', 'progress']].map(([tag, id]) => having(element(tag), {id}));
   const uncommitted = having(element('p', 'dim', '', link('open transaction', {transactions: 1}), '.'), {id: 'uncommitted', hidden: true});
-  const decode = lazyDecoder(topic, closed);
   const titles = ['Time', 'Partition', 'Offset', 'Key', 'Value', 'Size', 'Format'].map(name => element('span', /Part|Off|Size/.test(name) ? 'n' : '', name));
-  const chooser = columnChooser(args, decode, list, titles[4]);
+  const chooser = columnChooser(args, list, titles[4]);
   let search, ranges, running, isChosen, want = PAGE;
   const cancel = having(button('Cancel', () => running.abort()), {id: 'cancel'}), more = having(button('', () => run()), {id: 'more'});
   const save = having(button('Export', () => exportAll().catch(showError)), {id: 'export', title: 'Download all matches as lines of JSON'});
@@ -276,23 +301,23 @@ function recordList(address, loading, closed) {
     if (at === undefined || closed.aborted) return;
 
     // A mistake in the filter: put the cursor there.
-    status.append(' ', link('Search for it as a text', {...addressArgs(), key: null, text: null, filter: JSON.stringify(args.filter)}));
+    status.append(' ', link('Search for it as a text', {...addressArgs(), key: null, text: null, filter: JSON.stringify(filtered)}));
     having($('filter'), {ariaInvalid: 'true'}).focus();
     $('filter').setSelectionRange(at, at);
   };
   const show = records => {
-    sync(list, records, record => having(recordLine(args, decode, record), {open: !!args.open && record.key === `${args.partition} ${args.offset}`}));
+    sync(list, records, record => having(recordLine(args, record), {open: !!args.open && record.key === `${args.partition} ${args.offset}`}));
     chooser.draw();
   };
   const rangesOf = ({partitions}, low) => partitions.filter(p => isChosen(p.id))
     .map(p => ({id: p.id, error: p.error, low: Math.min(p.end, Math.max(p.start, low(p))), high: p.end}));
-  const showGaps = ({cursors, skipped, problem, matcher}) => {
+  const showGaps = ({cursors, skipped, problem, warnings}) => {
     const errors = new Map();
     cursors.filter(c => c.error).forEach(c => errors.set(c.error, [...new Set(errors.get(c.error)).add(c.id)]));
     const texts = [...errors].slice(0, 5).map(([error, ids]) => `${ids.length > 1 ? 'Partitions' : 'Partition'} ${ids.slice(0, 20).join(', ')}${ids.length > 20 ? ' and more' : ''} could not be read: ${error}`);
     if (skipped) texts.push('Some records are left out: the console does not read compressed batches of more than 16 MiB. Use streamit consume.');
     if (problem) texts.push(`Some records could not be searched by their content, such as ${problem}`);
-    matcher?.missing.forEach(name => texts.push(`No record that was compared has the field ${name}.`));
+    warnings?.forEach(warning => texts.push(`${capital(warning)}.`));
     sync(gaps, texts.map(line => ({key: line})), ({key: line}) => element('p', 'problem', line));
     const held = cursors.filter(c => c.stable < c.end);
     uncommitted.hidden = !held.length;
@@ -326,38 +351,38 @@ function recordList(address, loading, closed) {
 
   // Search the whole range again, oldest first, and download the matches.
   async function exportAll() {
-    const {Exporter} = await loadModule('matches');
+    const {download} = await loadModule('record');
     if (save.hidden || closed.aborted) return; // a search or an export has begun meanwhile
 
-    const all = new Search(args, decode, ranges, false), exporter = new Exporter(all, () => running.abort());
+    const all = new Export({...args, filter: filtered, key: null, text: null}, ranges, () => running.abort());
     running = new AbortController();
     save.hidden = more.disabled = true;
     cancel.hidden = progress.hidden = false;
     cancel.focus();
-    await having(all, {matcher: exporter}).run(1, running.signal, () => {
+    await all.run(1, running.signal, () => {
       having(progress, {max: all.total || 1, value: all.read});
-      say(status, `Exporting: ${plural(exporter.lines.length, 'record')}`);
+      say(status, `Exporting: ${plural(all.lines.length, 'record')}`);
     });
 
     const hadFocus = document.activeElement === cancel;
     save.hidden = more.disabled = false;
     cancel.hidden = progress.hidden = true;
     if (hadFocus) save.focus();
-    if (running.signal.aborted && !exporter.isFull) {
+    if (running.signal.aborted && !all.isFull) {
       say(status, 'The export was cancelled.');
       return;
     }
 
     // A file that lacks records says so in its name, because the notice on the page does not go with it.
-    const records = plural(exporter.lines.length, 'record'), savePart = () => exporter.save(`${topic}.incomplete.jsonl`);
+    const records = plural(all.lines.length, 'record'), savePart = () => download(all.lines, `${topic}.incomplete.jsonl`);
     showGaps(all);
     if (all.skipped || all.cursors.some(c => c.error)) {
       status.replaceChildren(element('span', 'bad', `The export failed after ${records}, and was not saved. `), having(button('Save this part', savePart), {id: 'part'}));
-    } else if (exporter.isFull) {
+    } else if (all.isFull) {
       savePart();
       say(status, `Exported only the first ${records}. An export ends at 100 MB: use streamit consume for more.`);
     } else {
-      exporter.save(`${topic}.jsonl`);
+      download(all.lines, `${topic}.jsonl`);
       say(status, `Exported ${records}.`);
     }
   }
@@ -366,7 +391,7 @@ function recordList(address, loading, closed) {
   // beside that, because a rare match takes long to find.
   async function keepFollowing(loaded) {
     const {id} = loaded, ends = new Map(loaded.partitions.map(p => [p.id, p.stable])); // of what has been read
-    const past = new Search(args, decode, rangesOf(loaded, () => 0).map(range => ({...range, high: ends.get(range.id)})), true);
+    const past = new Search(args, closed, rangesOf(loaded, () => 0).map(range => ({...range, high: ends.get(range.id)})), true);
     let newer = [], older = [], isSearching = true;
 
     function draw() {
@@ -396,7 +421,7 @@ function recordList(address, loading, closed) {
         continue;
       }
 
-      search = new Search(args, decode, rangesOf(loaded, p => ends.get(p.id) ?? 0), true);
+      search = new Search(args, closed, rangesOf(loaded, p => ends.get(p.id) ?? 0), true);
       const highs = search.cursors.map(c => c.high);
       newer = [...await search.run(PAGE, closed, () => {}), ...newer].slice(0, PAGE);
       search.cursors.forEach((c, i) => c.error || ends.set(c.id, Math.min(highs[i], c.stable ?? Infinity)));
@@ -412,8 +437,8 @@ function recordList(address, loading, closed) {
 
     isChosen = partitionTest(args.partition, loaded.count);
     ranges = rangesOf(loaded, () => Number(args.offset) || 0).map(range => ({...range, time: timeOf(args.time)}));
-    search = new Search(args, decode, ranges, backward);
-    if (filtered) await search.loadMatcher();
+    if (filtered) having(args, await (await loadModule('decoded')).filterArgs(args, closed));
+    search = new Search(args, closed, ranges, backward);
 
     if (closed.aborted) return;
     if (follow) keepFollowing(loaded);

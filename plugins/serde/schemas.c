@@ -1,0 +1,116 @@
+/* schemas.c -- gets the schemas of one call from the node's registry.
+ *
+ * Nothing outlives the call, so a right that was withdrawn counts in the next one. The worker's
+ * cache is keyed by the text of a schema, and it gets that text only from here.
+ */
+#include <stdlib.h>
+
+#include "lib/base/schema_lookup.h"
+#include "lib/base/xalloc.h"
+#include "lib/limits/resource_pool.h"
+#include "service.h"
+
+struct refusal {
+    struct sti_schema_id id;
+    struct sti_err err;
+};
+
+enum { REFUSALS_MAX = 256 };
+
+struct schema_source {
+    struct schema_lookup lookup;
+    char client[CLIENT_NAME_SIZE];
+    /* To prove that it lacks an id, a registry needs a pause. The next turns shall not repeat it. */
+    struct buffer refusals;
+};
+
+static void on_schema(void *arg, const char *json)
+{
+    *(char **)arg = xstrdup(json);
+}
+
+static const struct refusal *refusal_find(const struct schema_source *source,
+                                          const struct sti_schema_id *id)
+{
+    const struct refusal *all = (const void *)source->refusals.data;
+
+    for (size_t i = 0; i < source->refusals.len / sizeof *all; i++) {
+        if (sti_schema_id_equal(&all[i].id, id)) {
+            return &all[i];
+        }
+    }
+    return NULL;
+}
+
+static int source_open(struct call *call, struct sti_err *err)
+{
+    struct schema_lookup lookup;
+    int rc = schema_lookup_init(&lookup, call->service->host, call->request, call->topic, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    call->source = xcalloc(1, sizeof *call->source);
+    call->source->lookup = lookup;
+    client_name_of(call->request, call->source->client);
+    return STI_OK;
+}
+
+/* True if a repetition would get the same result. */
+static bool is_final(int status)
+{
+    return status == STI_E_NOT_FOUND || status == STI_E_PERMISSION_DENIED ||
+           status == STI_E_UNSUPPORTED || status == STI_E_INVALID_ARGUMENT;
+}
+
+static int postpone(struct call *call, struct sti_err *err)
+{
+    call->pending = *err;
+    return err->code = STI_E_UNAVAILABLE;
+}
+
+int call_schema_get(struct call *call, const struct sti_schema_id *id, char **json,
+                    struct sti_err *err)
+{
+    if (call->source == NULL && source_open(call, err) != STI_OK) {
+        return postpone(call, err);
+    }
+
+    struct schema_source *source = call->source;
+    const struct refusal *known = refusal_find(source, id);
+    if (known != NULL) {
+        *err = known->err;
+        return err->code;
+    }
+
+    struct sti_schema_query query = {.struct_size = sizeof query,
+                                     .id = id->number,
+                                     .guid = id->has_guid ? id->guid : NULL,
+                                     .client = source->client,
+                                     .visit = on_schema,
+                                     .arg = (void *)json};
+    int rc = err->code = schema_lookup_get(&source->lookup, &query, err);
+    if (rc == STI_OK) {
+        return STI_OK;
+    }
+    if (!is_final(rc)) {
+        return postpone(call, err);
+    }
+
+    /* Callers take that status for a node without a registry. */
+    if (rc == STI_E_UNSUPPORTED && source->lookup.instance != NULL) {
+        err->code = STI_E_INVALID_ARGUMENT;
+    }
+    if (source->refusals.len < REFUSALS_MAX * sizeof(struct refusal)) {
+        buffer_put(&source->refusals, &(struct refusal){*id, *err}, sizeof(struct refusal));
+    }
+    return err->code;
+}
+
+void call_schemas_free(struct call *call)
+{
+    if (call->source != NULL) {
+        free(call->source->refusals.data);
+        free(call->source);
+    }
+}
