@@ -10,3 +10,4 @@ endif()
 
 streamit_unit_test(test_expression tests/test_expression.c LINK lib_serde)
 target_compile_definitions(test_expression PRIVATE EXAMPLES="${PROJECT_SOURCE_DIR}/tests/lib/filter_examples.txt")
+streamit_unit_test(test_serde_json tests/test_json.c LINK lib_serde m)

@@ -64,7 +64,7 @@ def seed(corpus, name, data):
 
 def decoders():
     for index, (document, data, _) in enumerate(VALID + INVALID):
-        seed("decoders", f"{index:02}", document["schema"].encode() + b"\n" + data)
+        seed("serde", f"{index:02}", document["schema"].encode() + b"\n" + data)
 
 
 def pack(how, files):
@@ -205,14 +205,16 @@ def replica():
 
 
 def filters():
-    value = rb'{"a":[1,2.5,{"b":null}],"id":18446744073709551615,"s":"Chlo\u00e9 \ud83d\ude00 \ud83d a\/b"}'
+    value = rb'{"at":"2026-12-18T10:00:00.250Z","sum":"12.50",'
+    value += rb'"a":[1,2.5,{"b":null}],"id":18446744073709551615,"s":"Chlo\u00e9 \ud83d\ude00 \ud83d a\/b"}'
     for name, text in (
         ("words", 'Chloé or "\\"s\\": \\"x" and not key=k'),
         ("numbers", "(a >= 2.5 || id < 18446744073709551616) && a.2.b != null"),
         ("texts", 'value."s"~a/b and s > "A" and header.h = New York and value.a=[1, 2]'),
+        ("times", 'at > 2026-12-18T10:30:00+01:00 or at = "2026-12-18 10:00" or at < 10:00 or sum = 12.5'),
         ("refused", "a = 1 b = 2"),
     ):
-        seed("filter", name, text.encode() + b"\0" + value)
+        seed("serde", f"filter-{name}", text.encode() + b"\0" + value)
 
 
 def config():
