@@ -8,6 +8,7 @@ enable_testing()
 
 # The top layer of docs/internals/ARCHITECTURE.md last: an arrow from a folder points to folders above it here.
 # Each program names its build folder, because a folder build/programs would clash with the target `programs`.
+include(cmake/protobuf_builtin.cmake)
 add_subdirectory(sdk)
 add_subdirectory(lib)
 add_subdirectory(kernel)

@@ -18,6 +18,7 @@ add_custom_command(OUTPUT child.pb.cc child.pb.h
   COMMAND ${PROTOC} -I "${CMAKE_CURRENT_SOURCE_DIR}" --cpp_out=. "${proto}" DEPENDS "${proto}" VERBATIM)
 add_executable(schema_registry_child child/builtin.cc child/link.cc child/main.cc child/model.cc child/print.cc
   child/read.cc child.pb.cc)
+streamit_protobuf_builtin(schema_registry_child child/builtin.cc)
 target_compile_features(schema_registry_child PRIVATE cxx_std_17)
 target_compile_options(schema_registry_child PRIVATE -Wall -Wextra -Wshadow -Wconversion)
 target_include_directories(schema_registry_child SYSTEM PRIVATE "${CMAKE_CURRENT_BINARY_DIR}")

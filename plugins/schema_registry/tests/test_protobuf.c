@@ -92,6 +92,10 @@ static void test_the_text_has_the_layout_of_confluent(void **state)
                   "service S {\n  rpc R (M) returns (stream M);\n}\n");
 }
 
+#define ENTRY      "message AEntry { option map_entry = true; bool key = 1; N value = 2; }"
+#define WITH_MAP   P3 "message M { map<bool, N> a = 1; message N {} }"
+#define WITH_ENTRY P3 "message M { repeated AEntry a = 1;" ENTRY "message N {} }"
+
 static void test_a_map_of_a_descriptor_keeps_the_indexes_of_messages(void **state)
 {
     (void)state;
@@ -100,12 +104,24 @@ static void test_a_map_of_a_descriptor_keeps_the_indexes_of_messages(void **stat
     assert_has(last->text, "  message N {}\n\n  map<bool, .M.N> a = 1;\n");
     pb->free(last);
 
-    const char *text = P3 "message M { map<bool, N> a = 1; message N {} }";
-    struct sr_schema *first = parse_as_descriptor(text, plain);
+    struct sr_schema *first = parse_as_descriptor(WITH_ENTRY, plain);
     assert_has(first->text, "  repeated .M.AEntry a = 1;\n\n"
                             "  message AEntry {\n    option map_entry = true;\n");
-    assert_true(texts_are_same(first->text, text, plain));
+    assert_true(texts_are_same(first->text, WITH_ENTRY, plain));
     pb->free(first);
+}
+
+static void test_two_forms_are_one_schema_only_if_their_indexes_agree(void **state)
+{
+    (void)state;
+    assert_false(texts_are_same(WITH_MAP, WITH_ENTRY, plain));
+    assert_false(are_same(parse(pb, WITH_MAP, plain), parse_as_descriptor(WITH_ENTRY, plain)));
+    assert_true(are_same(parse(pb, WITH_MAP, plain), parse_as_descriptor(WITH_MAP, plain)));
+    assert_true(texts_are_same(
+        WITH_MAP, P3 "message M { repeated AEntry a = 1; message N {}" ENTRY "}", plain));
+
+    /* A Java client that asks for the normal form counts as its text does. */
+    assert_true(texts_are_same(WITH_MAP, WITH_ENTRY, normal));
 }
 
 static void test_a_stored_descriptor_gives_the_same_strings(void **state)
@@ -131,6 +147,9 @@ static void test_invalid_schemas_are_refused_with_their_place(void **state)
         {P3 "import 'google/type/date.proto'; message M { google.type.Dat d = 1; }", "Dat'"},
         {P3 "import 'a.proto'; message M { A a = 1; }", "the import 'a.proto' has no reference"},
         {P3 "import 'a.proto';", "the import 'a.proto' has no reference"},
+        {P3 "import 'google/protobuf/timestmp.proto';", "timestmp.proto' has no reference"},
+        {P3 "import 'confluent/x.proto'; message M { strng a = 1; }", "'strng' is not defined"},
+        {P3 "import 'google/type/color.proto'; import 'google/type/x.proto';", "has no reference"},
         {P3 "import 'child.proto';", "the import 'child.proto' has no reference"},
         {"// new\nedition = '2023'; message M {}", "editions are not supported"},
         {"YghlZGl0aW9ucw==", "editions are not supported"},
@@ -191,6 +210,7 @@ static void test_an_undefined_option_counts_only_within_one_form(void **state)
                   "syntax = 'proto3';\n\nimport 'rules.proto';\n\n"
                   "message M {\n  option (min) = 1;\n}\n");
     assert_false(texts_are_same(one, two, plain));
+    assert_stored(pb, "option (x) = { a: [1 2] };", plain, "option (x) = { a : [ 1 2 ] };\n");
     assert_true(are_same(parse_bytes(a_1, len), parse_bytes(b_1, len)));
     assert_false(are_same(parse_bytes(a_1, len), parse_bytes(a_2, len)));
     assert_true(are_same(parse_bytes(a_1, len), parse(pb, two, plain)));
@@ -258,7 +278,7 @@ static void test_imported_messages_are_compared_if_they_are_used(void **state)
                    "Field A.x (number 1)");
 }
 
-static void test_a_well_known_import_may_have_a_reference_or_be_newer(void **state)
+static void test_a_well_known_import_may_have_a_reference_or_be_stored(void **state)
 {
     struct sr_schema *newer = parse(pb, P3 "package google.protobuf; message Newer {}", plain);
     struct sr_reference reference = {.name = "google/protobuf/any.proto", .schema = newer};
@@ -270,7 +290,7 @@ static void test_a_well_known_import_may_have_a_reference_or_be_newer(void **sta
               (struct sr_input){.references = &reference, .reference_count = 1}),
         parse_as_descriptor(
             P3 "import 'google/protobuf/newer.proto'; message M { .google.protobuf.Newer a = 1; }",
-            plain),
+            (struct sr_input){.stored = true}),
         NULL);
     pb->free(newer);
 }
@@ -409,13 +429,14 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_the_text_has_the_layout_of_confluent),
         cmocka_unit_test(test_a_map_of_a_descriptor_keeps_the_indexes_of_messages),
+        cmocka_unit_test(test_two_forms_are_one_schema_only_if_their_indexes_agree),
         cmocka_unit_test(test_a_stored_descriptor_gives_the_same_strings),
         cmocka_unit_test(test_invalid_schemas_are_refused_with_their_place),
         cmocka_unit_test(test_identity_ignores_the_spelling_but_not_options),
         cmocka_unit_test(test_an_undefined_option_counts_only_within_one_form),
         cmocka_unit_test(test_a_message_names_the_field_and_the_rule),
         cmocka_unit_test(test_imported_messages_are_compared_if_they_are_used),
-        cmocka_unit_test(test_a_well_known_import_may_have_a_reference_or_be_newer),
+        cmocka_unit_test(test_a_well_known_import_may_have_a_reference_or_be_stored),
         cmocka_unit_test(test_deep_nesting_is_refused_before_it_is_parsed),
         cmocka_unit_test(test_the_child_has_limits_on_memory_and_time),
         cmocka_unit_test(test_a_large_schema_fits_into_the_limits),

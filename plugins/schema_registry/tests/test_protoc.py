@@ -119,6 +119,17 @@ def messages(parent):
     return [one.options.map_entry or (one.name, messages(one)) for one in nested]
 
 
+def entries_last(file):
+    """A copy of a descriptor with the indexes of its text, in which `map<K, V>` declares no message."""
+    file = descriptor_pb2.FileDescriptorProto.FromString(file.SerializeToString())
+    pending = list(file.message_type)
+    while pending:
+        nested = pending.pop().nested_type
+        nested.sort(key=lambda one: one.options.map_entry)
+        pending += nested
+    return file
+
+
 class Protoc(harness.TestCase):
     def setUp(self):
         super().setUp()
@@ -147,22 +158,23 @@ class Protoc(harness.TestCase):
         for _ in range(FILE_COUNT):
             text = RandomFile(self.rng).text
             file = self.compile(text)
-            expected, identity = self.meaning(file), self.convert(text).identity
+            identity = self.convert(text).identity
 
-            for source in text, file.SerializeToString():
+            for source, indexed in (text, entries_last(file)), (file.SerializeToString(), file):
                 schema = self.convert(source)
                 served = descriptor_pb2.FileDescriptorProto.FromString(base64.b64decode(schema.serialized))
-                self.assertEqual(self.meaning(served), expected, text)
-                self.assertEqual(self.meaning(self.compile(schema.text)), expected, text)
-                self.assertEqual((schema.identity, schema.unconverted), (identity, b""), text)
+                self.assertEqual(self.meaning(served), self.meaning(indexed), text)
+                self.assertEqual(self.meaning(self.compile(schema.text)), self.meaning(file), text)
+                self.assertEqual(schema.unconverted, b"", text)
+                self.assertEqual(schema.identity == identity, indexed == entries_last(file), text)
                 self.assertEqual(self.convert(schema.text).text, schema.text)
 
-    def test_the_normal_form_is_the_same_for_both_forms_and_keeps_the_indexes(self):
+    def test_the_normal_form_of_both_forms_keeps_the_indexes(self):
         for _ in range(FILE_COUNT):
             text = RandomFile(self.rng).text
             file = self.compile(text)
             schemas = [self.convert(source, normalize=True) for source in (text, file.SerializeToString())]
-            self.assertEqual(schemas[0].identity, schemas[1].identity, text)
+            self.assertEqual(schemas[0].identity == schemas[1].identity, file == entries_last(file), text)
 
             for schema in schemas:
                 self.assertEqual(messages(self.compile(schema.text)), messages(file), text)

@@ -35,7 +35,7 @@ bool descriptor_read(const std::string &source, File *file);
 
 /* ---- builtin.cc */
 
-/* True for the imports that need no reference. */
+/* True for a name in one of the folders of the built-in files. */
 bool is_well_known(const std::string &name);
 
 /* @return false if this program does not have that file */
@@ -79,6 +79,7 @@ class Linked
     pb::DescriptorPool pool;
     std::map<std::string, const std::string *> references;
     std::set<std::string> loading;
+    bool is_stored;
     File imports; /* only the imports of the source, before any was removed */
 };
 
@@ -94,6 +95,10 @@ std::string text_print(const File &file, Maps maps);
 
 /* Sort what has no meaning in its order. The order of messages stays. */
 void normalize(File *file);
+
+/* Move the entry types that `text` declares as `map<K, V>` behind the other nested messages of
+ * `file`, which is the linked form of `text`. Then both forms give each message the same index. */
+void entries_move_last(const File &text, File *file);
 
 /* Bytes that are equal for two results of Linked::spelled if they are the same schema. */
 std::string identity_of(File file);

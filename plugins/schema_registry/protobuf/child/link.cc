@@ -275,15 +275,20 @@ bool Linked::load(const std::string &name)
                                                   : builtin_read(name, &file);
     if (!is_known) {
         loading.erase(name);
-        if (is_well_known(name)) { /* it is newer than this program, so its types are guessed */
+
+        /* A stored schema, and so each reference, may come from a registry with more built-in
+         * files. Their types are guessed. In a new schema, such a name is a typing error. */
+        bool is_guessed = is_well_known(name) && (is_stored || !loading.empty());
+        if (is_guessed) {
             pool.AllowUnknownDependencies();
         }
-        return is_well_known(name);
+        return is_guessed;
     }
 
     BuildErrors errors;
     file.set_name(name);
     (void)imports_load(&file);
+    loading.erase(name);
     if (pool.BuildFileCollectingErrors(file, &errors) == nullptr) {
         throw Refusal{"in the import \"" + name +
                       "\": " + (errors.first.empty() ? "an option is invalid" : errors.first)};
@@ -361,6 +366,7 @@ void Linked::root_build(File *source, const Positions *positions)
 }
 
 Linked::Linked(const sr::pb::Request &request, File *source, const Positions *positions)
+    : is_stored(request.stored())
 {
     for (const sr::pb::Import &reference : request.imports()) {
         references[reference.name()] = &reference.serialized();

@@ -135,17 +135,21 @@ void text_convert(const sr::pb::Request &request, const std::string &text, sr::p
     imports_check(request, linked, !linked.dropped.empty());
     model_fill(linked.root, schema);
 
-    File descriptor = linked.descriptor();
-    schema->set_serialized(base64_of(descriptor));
+    /* The order of messages is part of the identity, since records name them by index. */
+    auto ordered = [&source](File file) {
+        entries_move_last(source, &file);
+        return file;
+    };
+    schema->set_serialized(base64_of(ordered(linked.descriptor())));
     schema->set_from_descriptor(false);
 
     bool unknown = false;
-    File spelled = linked.spelled(std::move(descriptor), &unknown);
-    schema->set_identity(identity_of(spelled));
+    File spelled = linked.spelled(linked.descriptor(), &unknown);
+    schema->set_identity(identity_of(ordered(spelled)));
     schema->set_unconverted("");
     if (!linked.dropped.empty() || !linked.missing.empty()) {
         linked.restore(&spelled);
-        schema->set_unconverted(identity_of(std::move(spelled)));
+        schema->set_unconverted(identity_of(ordered(std::move(spelled))));
     }
 }
 

@@ -78,6 +78,17 @@ void message_normalize(pb::DescriptorProto *message)
     entries_sort(message);
 }
 
+/* The parser sets `map_entry` for a `map<K, V>`. As a written option, it is not interpreted yet. */
+void nested_reorder(const pb::DescriptorProto &text, pb::DescriptorProto *message)
+{
+    std::map<const pb::DescriptorProto *, bool> is_hidden;
+    for (int i = 0; i < text.nested_type_size(); i++) {
+        nested_reorder(text.nested_type(i), message->mutable_nested_type(i));
+        is_hidden[&message->nested_type(i)] = text.nested_type(i).options().map_entry();
+    }
+    sort_by(message->mutable_nested_type(), [&](const auto &one) { return is_hidden.at(&one); });
+}
+
 void imports_sort(File *file)
 {
     std::set<std::string> public_names, weak_names;
@@ -208,6 +219,13 @@ void normalize(File *file)
                 first_sorted);
             reserved_sort(type);
         }
+    }
+}
+
+void entries_move_last(const File &text, File *file)
+{
+    for (int i = 0; i < text.message_type_size(); i++) {
+        nested_reorder(text.message_type(i), file->mutable_message_type(i));
     }
 }
 

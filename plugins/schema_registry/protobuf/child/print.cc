@@ -138,6 +138,7 @@ class Aggregate : pb::io::ErrorCollector
         return quoted(content);
     }
 
+    /* A malformed list is not repaired, or its option would begin to count in the identity. */
     void list(const string &name, Strings *entries)
     {
         Strings scalars;
@@ -148,7 +149,9 @@ class Aggregate : pb::io::ErrorCollector
             } else {
                 scalars.push_back(item);
             }
-            skip(",");
+
+            bool has_comma = skip(",");
+            failed = failed || has_comma == (tokens.current().text == "]");
         }
 
         if (!scalars.empty()) {
