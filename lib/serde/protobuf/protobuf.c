@@ -2,23 +2,27 @@
  *
  * A field that the schema lacks is shown under its number. The encoding does not say whether such
  * a field with a length is text, a message or bytes, so it is shown as the first that fits.
- * lib/console/protobuf.js must give the same JSON.
+ *
+ * The fields of a message are read into an array, and sorted unless they are in order already, as
+ * serializers write them. A usual message needs no allocation.
  */
 #include "protobuf.h"
-#include "streamit/text.h"
 
-#include <endian.h>
 #include <stdlib.h>
 #include <string.h>
-#include <time.h>
 
-/* A group has no length, so each level reads all levels within it again. */
-enum { GROUP_DEPTH_MAX = 16, NANOS_MAX = 999999999 };
+#include "lib/serde/calendar.h"
+#include "lib/serde/decimal.h"
+#include "lib/serde/number.h"
+#include "streamit/text.h"
+
+enum { NANOS_MAX = 999999999, LOCAL_FIELDS = 24, HELD_FIELDS_MAX = 1000000 };
 
 struct printer {
     struct decoding *dec;
     const struct proto_schema *schema;
     int depth;
+    size_t held; /* the fields that open messages have on the heap */
 };
 
 /* The fields of a message, or a part of them. */
@@ -27,102 +31,25 @@ struct fields {
     size_t count;
 };
 
-/* ---- the wire format ------------------------------------------------------------------------ */
-
-static uint64_t number_read(struct cursor *in, enum wire_type wire)
-{
-    if (wire == WIRE_VARINT) {
-        return cursor_get_uvarint(in);
-    }
-
-    uint64_t bits = 0;
-    (void)cursor_copy(in, &bits, wire == WIRE_FIXED32 ? 4 : 8);
-    return le64toh(bits);
-}
-
-static void wire_read(struct cursor *in, struct wire_field *field, int depth)
-{
-    uint64_t tag = cursor_get_uvarint(in);
-    *field = (struct wire_field){
-        .number = (uint32_t)(tag >> 3), .wire = (enum wire_type)(tag & 7), .data = in->at};
-
-    bool is_valid = field->number > 0 && tag <= UINT32_MAX && (tag & 7) <= WIRE_FIXED32;
-    if (!is_valid || depth > GROUP_DEPTH_MAX) {
-        in->failed = true;
-    } else if (field->wire == WIRE_BYTES) {
-        field->value = cursor_get_uvarint(in);
-        field->data = in->at;
-        (void)cursor_copy(in, NULL, field->value);
-    } else if (field->wire == WIRE_GROUP) {
-        struct wire_field inner;
-        do {
-            field->value = (uint64_t)(in->at - field->data);
-            wire_read(in, &inner, depth + 1);
-        } while (!in->failed && inner.wire != WIRE_GROUP_END);
-        in->failed |= inner.number != field->number;
-    } else if (field->wire == WIRE_GROUP_END) {
-        in->failed |= depth == 0;
-    } else {
-        field->value = number_read(in, field->wire);
-    }
-}
-
-bool wire_next(struct cursor *in, struct wire_field *field)
-{
-    if (in->left == 0) {
-        return false;
-    }
-
-    wire_read(in, field, 0);
-    return !in->failed;
-}
-
-static bool has_content(enum wire_type wire)
-{
-    return wire == WIRE_BYTES || wire == WIRE_GROUP;
-}
-
-struct cursor wire_content(const struct wire_field *field)
-{
-    return cursor_of_bytes(field->data, has_content(field->wire) ? field->value : 0);
-}
-
-enum wire_type wire_of(enum proto_kind kind)
-{
-    switch (kind) {
-    case PROTO_DOUBLE:
-    case PROTO_FIXED64:
-    case PROTO_SFIXED64:
-        return WIRE_FIXED64;
-    case PROTO_FLOAT:
-    case PROTO_FIXED32:
-    case PROTO_SFIXED32:
-        return WIRE_FIXED32;
-    case PROTO_UNKNOWN:
-    case PROTO_STRING:
-    case PROTO_BYTES:
-    case PROTO_MESSAGE:
-    case PROTO_GROUP:
-        return WIRE_BYTES;
-    default:
-        return WIRE_VARINT;
-    }
-}
-
 /* ---- the fields of a message ---------------------------------------------------------------- */
 
 /* As in Google's parsers, a field with the wrong wire type is an unknown field. */
 static const struct proto_field *declaration_of(const struct proto_type *type,
                                                 const struct wire_field *field)
 {
-    const struct proto_field *declared = proto_field_find(type, (int32_t)field->number);
-    if (declared == NULL || declared->kind == PROTO_UNKNOWN) {
+    /* Most messages number their fields from 1, without gaps. */
+    uint32_t index = field->number - 1;
+    bool is_dense = type != NULL && index < type->field_count &&
+                    (uint32_t)type->fields[index].number == field->number;
+    const struct proto_field *declared =
+        is_dense ? &type->fields[index] : proto_field_find(type, (int32_t)field->number);
+    if (declared == NULL || field->wire == declared->wire || declared->kind == PROTO_UNKNOWN) {
         return declared;
     }
 
     bool is_packed = declared->is_repeated && field->wire == WIRE_BYTES;
     bool is_group = proto_is_message(declared) && field->wire == WIRE_GROUP;
-    return field->wire == wire_of(declared->kind) || is_packed || is_group ? declared : NULL;
+    return is_packed || is_group ? declared : NULL;
 }
 
 /* Fields of the same rank become one member of the JSON. Unknown fields come last. */
@@ -141,51 +68,77 @@ static int field_compare(const void *left, const void *right)
     return (a->data > b->data) - (a->data < b->data);
 }
 
-/* @return false if the parts are not a message. Nested messages are not checked. */
-static bool fields_count(struct fields parts, size_t *count)
+/* Count the fields of a message, and store them if they are at most `capacity`. A message that
+ * occurs several times is merged from these parts. Nested messages are not checked.
+ * @return SIZE_MAX if the parts are not a message */
+static size_t fields_scan(const struct proto_type *type, struct fields parts,
+                          struct wire_field *items, size_t capacity)
 {
-    struct wire_field field;
+    size_t count = 0;
+    int64_t last_rank = INT64_MIN;
+    bool is_sorted = true;
 
-    *count = 0;
     for (size_t i = 0; i < parts.count; i++) {
-        struct cursor in = wire_content(&parts.items[i]);
-        while (wire_next(&in, &field)) {
-            ++*count;
+        struct wire in = wire_content(&parts.items[i]);
+        for (struct wire_field spare; in.at < in.end; count++) {
+            struct wire_field *field = count < capacity ? &items[count] : &spare;
+            wire_read(&in, field, 0);
+            field->declared = declaration_of(type, field);
+
+            is_sorted &= rank_of(field) >= last_rank;
+            last_rank = rank_of(field);
         }
         if (in.failed) {
-            return false;
+            return SIZE_MAX;
         }
     }
-    return true;
+
+    if (!is_sorted && count <= capacity) {
+        qsort(items, count, sizeof *items, field_compare);
+    }
+    return count;
 }
 
-/* Read and sort the fields of a message. One that occurs several times is merged from these parts.
- * The caller frees the items; there are none after a failure. */
-static struct fields fields_read(struct decoding *dec, const struct proto_type *type,
-                                 struct fields parts)
+/* Room for `count` fields: `local`, or memory that fields_release frees. It is empty after a failure. */
+static struct fields fields_acquire(struct printer *p, size_t count,
+                                    struct wire_field local[LOCAL_FIELDS])
 {
-    size_t count;
-    if (!fields_count(parts, &count)) {
-        decoding_fail(dec, "the data is not a Protobuf message");
-        return (struct fields){0};
+    if (count <= LOCAL_FIELDS) {
+        return (struct fields){local, count};
     }
 
-    struct fields fields = {.items = calloc(count + 1, sizeof *fields.items)};
-    if (fields.items == NULL) {
-        decoding_fail(dec, "out of memory");
-        return fields;
+    struct wire_field *items = NULL;
+    if (count == SIZE_MAX) {
+        decoding_fail(p->dec, "the data is not a Protobuf message");
+    } else if (count > HELD_FIELDS_MAX - p->held) {
+        decoding_fail(p->dec, "a message has more than 1000000 fields");
+    } else if ((items = malloc(count * sizeof *items)) == NULL) {
+        decoding_fail(p->dec, "out of memory");
+    }
+    if (items == NULL) {
+        return (struct fields){local, 0};
     }
 
-    for (size_t i = 0; i < parts.count; i++) {
-        struct cursor in = wire_content(&parts.items[i]);
-        struct wire_field field;
-        while (wire_next(&in, &field)) {
-            field.declared = declaration_of(type, &field);
-            fields.items[fields.count++] = field;
-        }
-    }
+    p->held += count;
+    return (struct fields){items, count};
+}
 
-    qsort(fields.items, fields.count, sizeof *fields.items, field_compare);
+static void fields_release(struct printer *p, struct fields fields)
+{
+    if (fields.count > LOCAL_FIELDS) {
+        p->held -= fields.count;
+        free(fields.items);
+    }
+}
+
+/* Read and sort the fields of a message. The caller releases them. */
+static struct fields fields_read(struct printer *p, const struct proto_type *type,
+                                 struct fields parts, struct wire_field local[LOCAL_FIELDS])
+{
+    struct fields fields = fields_acquire(p, fields_scan(type, parts, local, LOCAL_FIELDS), local);
+    if (fields.items != local) {
+        (void)fields_scan(type, parts, fields.items, fields.count);
+    }
     return fields;
 }
 
@@ -251,7 +204,7 @@ static void unknown_put(struct printer *p, struct wire_field field)
         decoding_put_integer(p->dec, (int64_t)field.value);
         return;
     }
-    if (!has_content(field.wire)) {
+    if (!wire_has_content(field.wire)) {
         /* Only the schema says whether these bits are an integer or a floating-point number. */
         decoding_printf(p->dec, "\"0x%0*llx\"", field.wire == WIRE_FIXED32 ? 8 : 16,
                         (unsigned long long)field.value);
@@ -259,9 +212,8 @@ static void unknown_put(struct printer *p, struct wire_field field)
     }
 
     struct fields parts = {&field, 1};
-    size_t count;
-    bool fits_message =
-        field.value > 0 && p->depth < DECODING_DEPTH_MAX && fields_count(parts, &count);
+    bool fits_message = field.value > 0 && p->depth < DECODING_DEPTH_MAX &&
+                        fields_scan(NULL, parts, NULL, 0) != SIZE_MAX;
 
     /* The tags of field 1 look like a tab or a newline, with which text seldom begins. */
     bool begins_with_tag = fits_message && field.data[0] < ' ';
@@ -281,52 +233,65 @@ static void enum_put(struct decoding *dec, const struct proto_type *type, int32_
 {
     const struct proto_field *value = proto_field_find(type, number);
 
-    if (value != NULL) {
-        decoding_put_string(dec, value->name, strlen(value->name));
-    } else if (type != NULL && type->form == FORM_NULL) {
+    if (type != NULL && type->form == FORM_NULL) {
         decoding_put(dec, "null");
+    } else if (value != NULL) {
+        decoding_put_bytes(dec, value->key + 1, value->key_len - 2);
     } else {
         decoding_put_integer(dec, number);
     }
 }
 
-/* Integers of 64 bits are always strings. `quote` surrounds the others, for the key of a map. */
-static void number_put(struct decoding *dec, const struct proto_field *declared, uint64_t bits,
-                       const char *quote)
+/* The value of an integer or a bool, in two's complement. */
+static uint64_t integer_of(enum proto_kind kind, uint64_t bits)
 {
-    switch (declared->kind) {
-    case PROTO_DOUBLE:
-    case PROTO_FLOAT:
-        decoding_put_real(dec, bits, declared->kind == PROTO_FLOAT);
-        break;
-    case PROTO_ENUM:
-        enum_put(dec, declared->type, (int32_t)bits);
-        break;
+    switch (kind) {
     case PROTO_BOOL:
-        decoding_printf(dec, "%s%s%s", quote, bits != 0 ? "true" : "false", quote);
-        break;
+        return bits != 0;
     case PROTO_INT32:
     case PROTO_SFIXED32:
-        decoding_printf(dec, "%s%d%s", quote, (int32_t)bits, quote);
-        break;
+        return (uint64_t)(int64_t)(int32_t)bits;
     case PROTO_UINT32:
     case PROTO_FIXED32:
-        decoding_printf(dec, "%s%u%s", quote, (uint32_t)bits, quote);
-        break;
+        return (uint32_t)bits;
     case PROTO_SINT32:
-        decoding_printf(dec, "%s%d%s", quote, (int32_t)decoding_unzigzag((uint32_t)bits), quote);
-        break;
+        return (uint64_t)decoding_unzigzag((uint32_t)bits);
     case PROTO_SINT64:
-        decoding_printf(dec, "\"%lld\"", (long long)decoding_unzigzag(bits));
-        break;
-    case PROTO_INT64:
-    case PROTO_SFIXED64:
-        decoding_printf(dec, "\"%lld\"", (long long)bits);
-        break;
+        return (uint64_t)decoding_unzigzag(bits);
     default:
-        decoding_printf(dec, "\"%llu\"", (unsigned long long)bits);
-        break;
+        return bits;
     }
+}
+
+/* Integers of 64 bits are always strings, and so is the key of a map. */
+static void number_put(struct decoding *dec, const struct proto_field *declared, uint64_t bits,
+                       bool is_key)
+{
+    enum proto_kind kind = declared->kind;
+    if (kind == PROTO_DOUBLE || kind == PROTO_FLOAT) {
+        decoding_put_real(dec, bits, kind == PROTO_FLOAT);
+        return;
+    }
+    if (kind == PROTO_ENUM) {
+        enum_put(dec, declared->type, (int32_t)bits);
+        return;
+    }
+
+    char text[NUMBER_TEXT_MAX + 2];
+    uint64_t value = integer_of(kind, bits);
+    size_t len;
+    if (kind == PROTO_BOOL) {
+        len = value != 0 ? 4 : 5;
+        memcpy(text + 1, value != 0 ? "true" : "false", 5);
+    } else if (proto_is_unsigned(kind)) {
+        len = number_write_uint64(text + 1, value);
+    } else {
+        len = number_write_int64(text + 1, (int64_t)value);
+    }
+
+    size_t quotes = is_key || proto_is_wide(kind);
+    text[0] = text[len + 1] = '"';
+    decoding_put_bytes(dec, text + 1 - quotes, len + 2 * quotes);
 }
 
 static void single_put(struct printer *p, const struct proto_field *declared, struct fields member)
@@ -342,81 +307,121 @@ static void single_put(struct printer *p, const struct proto_field *declared, st
     } else if (declared->kind == PROTO_BYTES) {
         decoding_put_base64(p->dec, last.data, last.value);
     } else {
-        number_put(p->dec, declared, last.value, "");
-    }
-}
-
-/* Write a comma, unless an array or an object has just begun. */
-static void comma_put(struct decoding *dec)
-{
-    if (decoding_ok(dec) && strchr("[{", dec->out->data[dec->out->len - 1]) == NULL) {
-        decoding_put(dec, ",");
+        number_put(p->dec, declared, last.value, false);
     }
 }
 
 static void array_put(struct printer *p, const struct proto_field *declared, struct fields member)
 {
-    enum wire_type wire = declared != NULL ? wire_of(declared->kind) : WIRE_BYTES;
+    size_t comma_len = 0;
 
     decoding_put(p->dec, "[");
     for (size_t i = 0; i < member.count && decoding_ok(p->dec); i++) {
-        if (declared == NULL || wire == WIRE_BYTES || member.items[i].wire != WIRE_BYTES) {
-            comma_put(p->dec);
+        if (declared == NULL || declared->wire == WIRE_BYTES ||
+            member.items[i].wire != WIRE_BYTES) {
+            decoding_put_bytes(p->dec, ",", comma_len);
             single_put(p, declared, (struct fields){&member.items[i], 1});
+            comma_len = 1;
             continue;
         }
 
-        struct cursor packed = wire_content(&member.items[i]);
-        while (packed.left > 0 && decoding_ok(p->dec)) {
-            comma_put(p->dec);
-            number_put(p->dec, declared, number_read(&packed, wire), "");
-            p->dec->in.failed |= packed.failed;
+        struct wire packed = wire_content(&member.items[i]);
+        for (; packed.at < packed.end && decoding_ok(p->dec); comma_len = 1) {
+            decoding_put_bytes(p->dec, ",", comma_len);
+            number_put(p->dec, declared, wire_number(&packed, declared->wire), false);
+        }
+        if (packed.failed) {
+            decoding_fail(p->dec, "a packed field is truncated");
         }
     }
     decoding_put(p->dec, "]");
 }
 
-bool proto_is_valid_entry(const struct proto_type *entry)
+/* The key of an entry, with the value of its type if it is a number. */
+static struct wire_field key_of(const struct proto_field *key, const struct wire_field *entry)
 {
-    if (entry->field_count != 2 || entry->fields[0].number != 1 || entry->fields[1].number != 2) {
-        return false;
-    }
-    if (entry->fields[0].is_repeated || entry->fields[1].is_repeated) {
-        return false;
-    }
+    struct wire_field field, found = {.wire = key->wire, .data = entry->data};
 
-    enum proto_kind key = entry->fields[0].kind;
-    if (key == PROTO_DOUBLE || key == PROTO_FLOAT || key == PROTO_ENUM) {
-        return false;
+    for (struct wire in = wire_content(entry); wire_next(&in, &field);) {
+        if (field.number == 1 && field.wire == key->wire) {
+            found = field;
+        }
     }
-    return key == PROTO_STRING || wire_of(key) != WIRE_BYTES;
+    found.value = integer_of(key->kind, found.value);
+    return found;
 }
 
-static void map_put(struct printer *p, const struct proto_type *entry, struct fields member)
+static int key_order(const struct wire_field *a, const struct wire_field *b)
+{
+    if (a->value != b->value) {
+        return a->value < b->value ? -1 : 1;
+    }
+    return a->wire == WIRE_BYTES ? memcmp(a->data, b->data, a->value) : 0;
+}
+
+static int key_compare(const void *left, const void *right)
+{
+    const struct wire_field *a = left, *b = right;
+    int order = key_order(a, b);
+    return order != 0 ? order : (a->number > b->number) - (a->number < b->number);
+}
+
+/* Of the entries with one key, the last one counts. The others lose their declaration. */
+static void repeated_keys_mark(struct printer *p, const struct proto_field *key,
+                               struct fields entries, struct wire_field local[LOCAL_FIELDS])
+{
+    struct fields keys = fields_acquire(p, entries.count, local);
+
+    for (size_t i = 0; i < keys.count; i++) {
+        keys.items[i] = key_of(key, &entries.items[i]);
+        keys.items[i].number = (uint32_t)i;
+    }
+
+    qsort(keys.items, keys.count, sizeof *keys.items, key_compare);
+    for (size_t i = 1; i < keys.count; i++) {
+        if (key_order(&keys.items[i - 1], &keys.items[i]) == 0) {
+            entries.items[keys.items[i - 1].number].declared = NULL;
+        }
+    }
+    fields_release(p, keys);
+}
+
+/* It is not inline, so that only the levels with a map have its array on the stack. */
+__attribute__((noinline)) static void map_put(struct printer *p, const struct proto_type *entry,
+                                              struct fields member)
 {
     const struct proto_field *key = &entry->fields[0], *value = &entry->fields[1];
+    struct wire_field local[LOCAL_FIELDS];
+    size_t comma_len = 0;
+
+    if (member.count > 1) {
+        repeated_keys_mark(p, key, member, local);
+    }
 
     decoding_put(p->dec, "{");
     for (size_t i = 0; i < member.count && decoding_ok(p->dec); i++) {
-        struct fields fields = fields_read(p->dec, entry, (struct fields){&member.items[i], 1});
+        struct fields fields = fields_read(p, entry, (struct fields){&member.items[i], 1}, local);
 
-        comma_put(p->dec);
-        if (key->kind == PROTO_STRING) {
-            single_put(p, key, member_find(fields, 1));
-        } else {
-            number_put(p->dec, key, last_of(member_find(fields, 1)).value, "\"");
+        if (member.items[i].declared != NULL) {
+            decoding_put_bytes(p->dec, ",", comma_len);
+            if (key->kind == PROTO_STRING) {
+                single_put(p, key, member_find(fields, 1));
+            } else {
+                number_put(p->dec, key, last_of(member_find(fields, 1)).value, true);
+            }
+
+            decoding_put(p->dec, ":");
+            single_put(p, value, member_find(fields, 2));
+            comma_len = 1;
         }
-
-        decoding_put(p->dec, ":");
-        single_put(p, value, member_find(fields, 2));
-        free(fields.items);
+        fields_release(p, fields);
     }
     decoding_put(p->dec, "}");
 }
 
 static void member_put(struct printer *p, const struct proto_field *declared, struct fields member)
 {
-    if (declared != NULL && declared->is_map && proto_is_valid_entry(declared->type)) {
+    if (declared != NULL && declared->is_map) {
         map_put(p, declared->type, member);
     } else if (declared != NULL ? declared->is_repeated : member.count > 1) {
         array_put(p, declared, member);
@@ -425,44 +430,34 @@ static void member_put(struct printer *p, const struct proto_field *declared, st
     }
 }
 
-/* Write "name":value. An unknown field has its number as its name. */
-static void named_member_put(struct printer *p, const struct proto_field *declared,
-                             struct fields member)
-{
-    comma_put(p->dec);
-    if (declared != NULL) {
-        decoding_put_string(p->dec, declared->name, strlen(declared->name));
-    } else {
-        decoding_printf(p->dec, "\"%u\"", member.items->number);
-    }
-
-    decoding_put(p->dec, ":");
-    member_put(p, declared, member);
-}
-
 /* Write fields into an object that has begun. Proto3 does not encode a zero, an empty string or
  * the first value of an enum. These implicit fields are written all the same, so that a search
  * finds them. They are sorted as the encoded fields in `rest` are, so the two lists are merged. */
-static void members_put(struct printer *p, const struct proto_type *type, struct fields rest)
+static void members_put(struct printer *p, const struct proto_type *type, struct fields rest,
+                        bool is_first)
 {
     const struct proto_field *implicit = type != NULL ? type->implicit : NULL;
 
-    while ((rest.count > 0 || implicit != NULL) && decoding_ok(p->dec)) {
-        bool next_is_absent =
-            implicit != NULL && (rest.count == 0 || implicit->slot < rank_of(rest.items));
-        if (next_is_absent) {
-            named_member_put(p, implicit, (struct fields){0});
-            implicit = implicit->next_implicit;
-            continue;
+    for (; (rest.count > 0 || implicit != NULL) && decoding_ok(p->dec); is_first = false) {
+        const struct proto_field *declared = implicit;
+        struct fields member = {0};
+        if (implicit == NULL || (rest.count > 0 && implicit->slot >= rank_of(rest.items))) {
+            member = member_take(&rest);
+            declared = member.items->declared;
         }
-
-        struct fields member = member_take(&rest);
-        named_member_put(p, member.items->declared, member);
-
-        /* An implicit field that is encoded must not be written again as zero. */
-        if (implicit != NULL && member.items->declared == implicit) {
+        if (implicit != NULL && declared == implicit) {
             implicit = implicit->next_implicit;
         }
+
+        /* An unknown field has its number as its name. */
+        if (declared != NULL) {
+            decoding_put_bytes(p->dec, declared->key + is_first, declared->key_len - is_first);
+        } else {
+            decoding_put(p->dec, is_first ? "\"" : ",\"");
+            decoding_put_integer(p->dec, member.items->number);
+            decoding_put(p->dec, "\":");
+        }
+        member_put(p, declared, member);
     }
 }
 
@@ -471,26 +466,26 @@ static void members_put(struct printer *p, const struct proto_type *type, struct
 /* Write 0, 3, 6 or 9 digits. */
 static void fraction_put(struct decoding *dec, int32_t nanos)
 {
-    int digits = 9;
-    for (; digits > 0 && nanos % 1000 == 0; digits -= 3) {
+    char text[NUMBER_TEXT_MAX];
+    size_t len = number_write_int64(text, NANOS_MAX + 1 + nanos);
+
+    for (; len > 1 && nanos % 1000 == 0; len -= 3) {
         nanos /= 1000;
     }
 
-    if (digits > 0) {
-        decoding_printf(dec, ".%0*d", digits, nanos);
-    }
+    text[0] = '.';
+    decoding_put_bytes(dec, text, len > 1 ? len : 0);
 }
 
-static bool timestamp_put(struct decoding *dec, time_t seconds, int32_t nanos)
+static bool timestamp_put(struct decoding *dec, int64_t seconds, int32_t nanos)
 {
     if (seconds < TIMESTAMP_S_MIN || seconds > TIMESTAMP_S_MAX || nanos < 0 || nanos > NANOS_MAX) {
         return false;
     }
 
-    struct tm at;
-    (void)gmtime_r(&seconds, &at);
-    decoding_printf(dec, "\"%04d-%02d-%02dT%02d:%02d:%02d", at.tm_year + 1900, at.tm_mon + 1,
-                    at.tm_mday, at.tm_hour, at.tm_min, at.tm_sec);
+    char text[CALENDAR_SIZE];
+    decoding_put(dec, "\"");
+    decoding_put_bytes(dec, text, calendar_print(text, seconds, CALENDAR_UTC));
     fraction_put(dec, nanos);
     decoding_put(dec, "Z\"");
     return true;
@@ -506,16 +501,35 @@ static bool duration_put(struct decoding *dec, int64_t seconds, int32_t nanos)
         return false;
     }
 
-    decoding_printf(dec, "\"%s%lld", is_negative ? "-" : "", llabs(seconds));
+    decoding_put(dec, is_negative ? "\"-" : "\"");
+    decoding_put_integer(dec, llabs(seconds));
     fraction_put(dec, abs(nanos));
     decoding_put(dec, "s\"");
     return true;
 }
 
+/* True if a path can be restored from a list in lowerCamelCase. */
+static bool is_snake_case(const uint8_t *path, size_t len)
+{
+    for (size_t pos = 0; pos < len; pos++) {
+        bool has_word = pos + 1 < len && path[pos + 1] >= 'a' && path[pos + 1] <= 'z';
+        if (path[pos] == ',' || (path[pos] >= 'A' && path[pos] <= 'Z') ||
+            (path[pos] == '_' && !has_word)) {
+            return false;
+        }
+    }
+    return len > 0;
+}
+
 static bool field_mask_put(struct decoding *dec, struct fields paths)
 {
-    struct buffer text = {0};
+    for (size_t i = 0; i < paths.count; i++) {
+        if (!is_snake_case(paths.items[i].data, paths.items[i].value)) {
+            return false;
+        }
+    }
 
+    struct buffer text = {0};
     for (size_t i = 0; i < paths.count; i++) {
         buffer_put(&text, ",", i > 0);
         buffer_put(&text, paths.items[i].data, paths.items[i].value);
@@ -528,22 +542,21 @@ static bool field_mask_put(struct decoding *dec, struct fields paths)
     return !text.failed;
 }
 
-static bool any_put(struct printer *p, struct wire_field url, struct wire_field value)
+__attribute__((noinline)) static bool any_put(struct printer *p, struct wire_field url,
+                                              struct wire_field value)
 {
-    const uint8_t *slash = memrchr(url.data, '/', url.value);
-    size_t start = slash != NULL ? (size_t)(slash + 1 - url.data) : 0;
-    const struct proto_type *type =
-        proto_type_find(p->schema, (const char *)url.data + start, url.value - start);
+    const struct proto_type *type = proto_type_of_url(p->schema, (const char *)url.data, url.value);
     if (type == NULL) {
         return false;
     }
 
     decoding_put(p->dec, "{\"@type\":");
     decoding_put_string(p->dec, url.data, url.value);
-    if (type->form == FORM_OBJECT) {
-        struct fields fields = fields_read(p->dec, type, (struct fields){&value, 1});
-        members_put(p, type, fields);
-        free(fields.items);
+    if (proto_is_inline_in_any(type)) {
+        struct wire_field local[LOCAL_FIELDS];
+        struct fields fields = fields_read(p, type, (struct fields){&value, 1}, local);
+        members_put(p, type, fields, false);
+        fields_release(p, fields);
     } else {
         decoding_put(p->dec, ",\"value\":");
         message_put(p, type, (struct fields){&value, 1});
@@ -580,13 +593,17 @@ static bool well_known_put(struct printer *p, const struct proto_type *type, str
     case FORM_WRAPPER:
         return wrapper_put(p, type, fields);
     case FORM_TIMESTAMP:
-        return timestamp_put(p->dec, (time_t)first.value, (int32_t)second.value);
+        return timestamp_put(p->dec, (int64_t)first.value, (int32_t)second.value);
     case FORM_DURATION:
         return duration_put(p->dec, (int64_t)first.value, (int32_t)second.value);
     case FORM_FIELD_MASK:
         return field_mask_put(p->dec, member_find(fields, 1));
     case FORM_ANY:
         return any_put(p, first, second);
+    case FORM_DECIMAL:
+        return first.value > 0 &&
+               decimal_put(p->dec, (int32_t)last_of(member_find(fields, 3)).value, first.data,
+                           first.value);
     default:
         return false;
     }
@@ -602,15 +619,16 @@ static void message_put(struct printer *p, const struct proto_type *type, struct
         return;
     }
 
-    struct fields fields = fields_read(p->dec, type, parts);
+    struct wire_field local[LOCAL_FIELDS];
+    struct fields fields = fields_read(p, type, parts, local);
     p->depth++;
     if (!well_known_put(p, type, fields)) {
         decoding_put(p->dec, "{");
-        members_put(p, type, fields);
+        members_put(p, type, fields, true);
         decoding_put(p->dec, "}");
     }
     p->depth--;
-    free(fields.items);
+    fields_release(p, fields);
 }
 
 static const struct proto_type *nested_of(struct decoding *dec, const struct proto_type *type,
@@ -621,6 +639,11 @@ static const struct proto_type *nested_of(struct decoding *dec, const struct pro
     }
     if (index < 0 || index >= type->nested_count) {
         decoding_fail(dec, "the schema has no message with this index");
+        return NULL;
+    }
+    if (type->nested[index]->form == FORM_MAP_ENTRY) {
+        decoding_fail(dec, "the message index names the entries of a map, so the producer used "
+                           "another form of the schema");
         return NULL;
     }
     return type->nested[index];
@@ -653,6 +676,9 @@ void decode_protobuf(struct decoding *dec, const struct proto_schema *schema)
     if (!decoding_ok(dec)) {
         return;
     }
+
+    /* A message of no bytes can have thousands of implicit fields. */
+    dec->out_max += proto_implicit_bytes(schema);
 
     struct wire_field whole = {.wire = WIRE_BYTES, .value = dec->in.left, .data = dec->in.at};
     (void)cursor_copy(&dec->in, NULL, whole.value);

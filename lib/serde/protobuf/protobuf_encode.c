@@ -1,318 +1,454 @@
 /* protobuf_encode.c -- encodes the canonical JSON that protobuf.c prints as a Protobuf message.
  *
- * As in Google's parsers, a field may also have the name that it has in the schema, and null means
- * that it is not set. Nothing is dropped or cut silently. So a field that protobuf.c has shown by
- * its number is refused: its type was only a guess.
+ * It also takes the other forms that Google's parsers take: a field's name in the schema, null for
+ * a field that is not set, a number in quotes or with an exponent, and Base64 for URLs or without
+ * padding. Nothing is dropped or cut silently. So a field that protobuf.c has shown by its number
+ * is refused: its type was only a guess.
  *
  * The bytes are those of Google's serializers: fields in the order of their numbers, and without
  * the zeros of proto3. So a key that is decoded and encoded again stays the same key.
- * lib/console/protobuf_encode.js must give the same bytes.
+ *
+ * All values are written straight into the result. Content is moved only if its length turns out
+ * to need more than one byte.
  */
 #include <ctype.h>
-#include <endian.h>
-#include <errno.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
-#include "lib/base/xalloc.h"
+#include "lib/serde/calendar.h"
+#include "lib/serde/decimal.h"
 #include "lib/serde/encoding.h"
+#include "lib/serde/number.h"
 #include "protobuf.h"
 #include "streamit/base64.h"
 
-#define DIGITS "0123456789"
+enum { LOCAL_MEMBERS = 32 };
 
 struct encoder {
     const struct proto_schema *schema;
+    struct buffer *out;
     struct encoding_path path;
 };
 
-/* A member of a JSON object, with its field. */
+/* A member of a JSON object, with its field. Its value is at `name + 1`. */
 struct member {
     const struct proto_field *field;
-    const char *name;
-    json_t *value;
+    const struct jnode *name;
 };
 
-static int message_encode(struct encoder *enc, const struct proto_type *type, json_t *value,
-                          struct buffer *out);
+static int message_encode(struct encoder *enc, const struct proto_type *type,
+                          const struct jnode *value);
+
+/* ---- the wire format ------------------------------------------------------------------------- */
+
+static inline void varint_put(struct buffer *out, uint64_t value)
+{
+    if (out->capacity - out->len >= UVARINT_LEN_MAX) {
+        out->len += store_uvarint(out->data + out->len, value);
+    } else {
+        buffer_put_uvarint(out, value);
+    }
+}
+
+static void tag_put(struct buffer *out, int32_t number, enum wire_type wire)
+{
+    varint_put(out, (uint64_t)(uint32_t)number << 3 | wire);
+}
+
+/* Begin a field with a length. @return the position of its content, for sized_end */
+static size_t sized_begin(struct buffer *out, int32_t number)
+{
+    tag_put(out, number, WIRE_BYTES);
+    varint_put(out, 0);
+    return out->len;
+}
+
+static void sized_end(struct buffer *out, size_t pos)
+{
+    size_t len = out->len - pos, more = uvarint_len(len) - 1;
+
+    if (more > 0 && buffer_extend(out, more) != NULL) {
+        memmove(out->data + pos + more, out->data + pos, len);
+    }
+    if (!out->failed) {
+        (void)store_uvarint(out->data + pos - 1, len);
+    }
+}
+
+/* Append an integer field of a built-in type, unless it is zero. */
+static void implicit_put(struct buffer *out, int32_t number, int64_t value)
+{
+    if (value != 0) {
+        tag_put(out, number, WIRE_VARINT);
+        varint_put(out, (uint64_t)value);
+    }
+}
 
 /* ---- scalars: these return false if the value does not fit ----------------------------------- */
 
-/* Parse a JSON integer, or a string of digits. A negative number is in two's complement. */
-static bool integer_parse(const json_t *value, bool is_signed, bool is_wide, uint64_t *bits)
+static bool is_number_or_string(const struct jnode *value)
 {
-    bool is_negative = json_integer_value(value) < 0;
-    *bits = (uint64_t)json_integer_value(value);
-
-    if (!json_is_integer(value)) {
-        const char *text = encoding_text(value);
-        is_negative = text[0] == '-';
-
-        const char *digits = text + is_negative;
-        if (digits[0] == '\0' || digits[strspn(digits, DIGITS)] != '\0') {
-            return false;
-        }
-
-        errno = 0;
-        *bits = strtoull(text, NULL, 10);
-        if (errno != 0) {
-            return false;
-        }
-    }
-
-    uint64_t max = (is_wide ? UINT64_MAX : UINT32_MAX) >> is_signed;
-    if (is_negative) {
-        return -*bits <= (is_signed ? max + 1 : 0);
-    }
-    return *bits <= max;
+    return value->kind == JNODE_NUMBER || value->kind == JNODE_STRING;
 }
 
-static bool integer_encode(enum proto_kind kind, const json_t *value, struct buffer *out)
+static bool integer_encode(enum proto_kind kind, enum wire_type wire, const struct jnode *value,
+                           struct buffer *out)
 {
-    enum wire_type wire = wire_of(kind);
-    bool is_unsigned = kind == PROTO_UINT32 || kind == PROTO_UINT64 || kind == PROTO_FIXED32 ||
-                       kind == PROTO_FIXED64;
-    bool is_wide =
-        kind == PROTO_INT64 || kind == PROTO_UINT64 || kind == PROTO_SINT64 || wire == WIRE_FIXED64;
+    struct number number;
+    if (!is_number_or_string(value) || !number_parse(value->text, value->len, &number)) {
+        return false;
+    }
 
     uint64_t bits;
-    if (!integer_parse(value, !is_unsigned, is_wide, &bits)) {
-        return false;
+    int64_t integer = 0;
+    if (proto_is_unsigned(kind)) {
+        if (!number_to_uint64(&number, &bits) || (bits > UINT32_MAX && !proto_is_wide(kind))) {
+            return false;
+        }
+    } else {
+        if (!number_to_int64(&number, &integer) ||
+            (integer != (int32_t)integer && !proto_is_wide(kind))) {
+            return false;
+        }
+        bits = (uint64_t)integer;
     }
 
     if (wire != WIRE_VARINT) {
         bits = htole64(bits);
-        buffer_put(out, &bits, is_wide ? 8 : 4);
-    } else if (kind == PROTO_SINT32 || kind == PROTO_SINT64) {
-        buffer_put_uvarint(out, encoding_zigzag((int64_t)bits));
+        buffer_put(out, &bits, wire == WIRE_FIXED64 ? 8 : 4);
     } else {
-        buffer_put_uvarint(out, bits);
+        varint_put(out,
+                   kind == PROTO_SINT32 || kind == PROTO_SINT64 ? encoding_zigzag(integer) : bits);
     }
     return true;
 }
 
-/* A number is allowed too, because a newer writer may know more values. */
-static bool enum_encode(const struct proto_type *type, const json_t *value, struct buffer *out)
+static bool real_encode(bool is_float, const struct jnode *value, struct buffer *out)
 {
-    if (json_is_null(value) && type != NULL && type->form == FORM_NULL) {
-        buffer_put8(out, 0);
+    struct jnode unquoted = *value;
+    struct number number;
+
+    if (value->kind == JNODE_STRING && number_parse(value->text, value->len, &number)) {
+        unquoted.kind = JNODE_NUMBER;
+    }
+    return encoding_real(out, is_float, &unquoted);
+}
+
+/* A number is allowed too, because a newer writer may know more values. */
+static bool enum_encode(const struct proto_type *type, const struct jnode *value,
+                        struct buffer *out)
+{
+    if (type != NULL && type->form == FORM_NULL && value->kind == JNODE_NULL) {
+        varint_put(out, 0);
         return true;
     }
-    if (!json_is_string(value) || type == NULL) {
-        return integer_encode(PROTO_INT32, value, out);
+
+    bool may_be_name = type != NULL && value->kind == JNODE_STRING;
+    const struct proto_field *named =
+        may_be_name ? proto_field_named(type, value->text, value->len) : NULL;
+    if (named == NULL) {
+        return integer_encode(PROTO_INT32, WIRE_VARINT, value, out);
     }
 
-    for (uint32_t i = 0; i < type->field_count; i++) {
-        if (strcmp(type->fields[i].name, encoding_text(value)) == 0) {
-            buffer_put_uvarint(out, (uint64_t)(int64_t)type->fields[i].number);
-            return true;
-        }
-    }
-    return false;
+    varint_put(out, (uint64_t)(int64_t)named->number);
+    return true;
 }
 
-static bool bytes_encode(const json_t *value, struct buffer *out)
+/* The text is given the standard alphabet and its padding, and is then decoded in place. */
+static bool bytes_encode(const struct jnode *value, struct buffer *out)
 {
-    size_t len = json_string_length(value);
-
-    if (!json_is_string(value) || buffer_extend(out, len + 1) == NULL) {
+    size_t pos = out->len, padded_len = ((size_t)value->len + 3) / 4 * 4, len;
+    char *text = value->kind == JNODE_STRING ? (char *)buffer_extend(out, padded_len) : NULL;
+    if (text == NULL) {
         return false;
     }
-    return sti_base64_decode(out->data, &out->len, json_string_value(value), len);
+
+    memset(text, '=', padded_len);
+    for (size_t i = 0; i < value->len; i++) {
+        char digit = value->text[i];
+        text[i] = (char)(digit == '-' ? '+' : digit == '_' ? '/' : digit);
+    }
+
+    bool is_valid = sti_base64_decode(text, &len, text, padded_len);
+    out->len = pos + len;
+    return is_valid;
 }
 
-/* @param out  empty for a string or bytes */
-static bool scalar_encode(const struct proto_field *field, const json_t *value, struct buffer *out)
+static bool scalar_encode(const struct proto_field *field, const struct jnode *value,
+                          struct buffer *out)
 {
     switch (field->kind) {
     case PROTO_DOUBLE:
     case PROTO_FLOAT:
-        return encoding_put_real(out, field->kind == PROTO_FLOAT, value);
+        return real_encode(field->kind == PROTO_FLOAT, value, out);
     case PROTO_BOOL:
-        buffer_put8(out, json_is_true(value));
-        return json_is_boolean(value);
+        varint_put(out, value->kind == JNODE_TRUE);
+        return value->kind == JNODE_TRUE || value->kind == JNODE_FALSE;
     case PROTO_STRING:
-        buffer_put(out, json_string_value(value), json_string_length(value));
-        return json_is_string(value);
+        buffer_put(out, value->text, value->len);
+        return value->kind == JNODE_STRING;
     case PROTO_BYTES:
         return bytes_encode(value, out);
     case PROTO_ENUM:
         return enum_encode(field->type, value, out);
     default:
-        return integer_encode(field->kind, value, out);
+        return integer_encode(field->kind, field->wire, value, out);
     }
+}
+
+/* ---- built-in types that are text: these return false if the value does not fit --------------- */
+
+static bool timestamp_encode(const struct jnode *value, struct buffer *out)
+{
+    int64_t seconds;
+    int32_t nanos;
+    if (!calendar_parse(value->text, value->len, CALENDAR_UTC, &seconds, &nanos)) {
+        return false;
+    }
+
+    implicit_put(out, 1, seconds);
+    implicit_put(out, 2, nanos);
+    return seconds >= TIMESTAMP_S_MIN && seconds <= TIMESTAMP_S_MAX;
+}
+
+/* A duration is a text such as "-1.500s". */
+static bool duration_encode(const struct jnode *value, struct buffer *out)
+{
+    if (value->len < 2 || value->text[value->len - 1] != 's') {
+        return false;
+    }
+
+    /* The final "s" ends each of the loops. */
+    int sign = value->text[0] == '-' ? -1 : 1;
+    const char *at = value->text + (sign < 0), *first = at;
+    int64_t seconds = 0, nanos = 0;
+    while (isdigit((uint8_t)*at) && seconds <= DURATION_S_MAX) {
+        seconds = 10 * seconds + (*at++ - '0');
+    }
+    if (at > first && at[0] == '.' && isdigit((uint8_t)at[1])) {
+        at++;
+        for (int64_t unit = 100000000; isdigit((uint8_t)*at) && (unit > 0 || *at == '0');
+             unit /= 10) {
+            nanos += (*at++ - '0') * unit;
+        }
+    }
+
+    implicit_put(out, 1, sign * seconds);
+    implicit_put(out, 2, sign * nanos);
+    return at > first && at == value->text + value->len - 1 && seconds <= DURATION_S_MAX;
+}
+
+/* A field mask is a text such as "user.displayName,photo". Its paths are stored in snake_case. */
+static void field_mask_encode(const struct jnode *value, struct buffer *out)
+{
+    for (size_t i = 0; value->len > 0 && i <= value->len; i++) {
+        size_t pos = sized_begin(out, 1);
+        for (; i < value->len && value->text[i] != ','; i++) {
+            uint8_t letter = (uint8_t)value->text[i];
+            bool is_upper = letter >= 'A' && letter <= 'Z';
+            buffer_put(out, "_", is_upper);
+            buffer_put8(out, is_upper ? (uint8_t)(letter - 'A' + 'a') : letter);
+        }
+        sized_end(out, pos);
+    }
+}
+
+/* Kafka Connect needs the scale that the field declares, and writes the declared precision.
+ * Without them, both are those of the number, as in Confluent's other clients. */
+static int decimal_encode(struct encoder *enc, const struct proto_field *field,
+                          const struct jnode *value)
+{
+    struct decimal decimal;
+    if (!decimal_parse(value->text, value->len, &decimal)) {
+        return encoding_misfit(&enc->path, value, "confluent.type.Decimal", false);
+    }
+    if (field->has_scale && !decimal_rescale(&decimal, field->scale)) {
+        return encoding_refuse(&enc->path, "%.*s does not fit the scale %d",
+                               (int)MIN(value->len, 40), value->text, field->scale);
+    }
+    if (field->precision > 0 && (int64_t)decimal.precision > field->precision) {
+        return encoding_refuse(&enc->path, "%.*s does not fit the precision %d",
+                               (int)MIN(value->len, 40), value->text, field->precision);
+    }
+
+    uint8_t bytes[DECIMAL_BYTES_MAX];
+    size_t len = decimal_bytes(&decimal, bytes);
+    if (len == 0) {
+        return encoding_misfit(&enc->path, value, "confluent.type.Decimal", false);
+    }
+
+    size_t pos = sized_begin(enc->out, 1);
+    buffer_put(enc->out, bytes, len);
+    sized_end(enc->out, pos);
+    implicit_put(enc->out, 2,
+                 field->precision > 0 ? field->precision : MAX((int64_t)decimal.precision, 1));
+    implicit_put(enc->out, 3, decimal.scale);
+    return STI_OK;
 }
 
 /* ---- fields ---------------------------------------------------------------------------------- */
 
+/* The error lists the first names of the enum. */
+static int enum_refuse(struct encoder *enc, const struct proto_type *type,
+                       const struct jnode *value)
+{
+    char expected[64];
+    size_t len = (size_t)snprintf(expected, sizeof expected, "%s", strrchr(type->name, '.') + 1);
+
+    for (uint32_t i = 0; i < type->field_count; i++) {
+        const char *name = type->fields[i].name, *before = i == 0 ? " (" : ", ";
+        bool fits = len + strlen(name) + sizeof ", , ...)" <= 60,
+             is_last = !fits || i + 1 == type->field_count;
+        if (fits || i > 0) {
+            len += (size_t)snprintf(expected + len, sizeof expected - len, "%s%s%s", before,
+                                    fits ? name : "...", is_last ? ")" : "");
+        }
+        if (is_last) {
+            break;
+        }
+    }
+    return encoding_misfit(&enc->path, value, expected, false);
+}
+
 /* Append one value, without its tag and length. */
-static int content_encode(struct encoder *enc, const struct proto_field *field, json_t *value,
-                          struct buffer *out)
+static int content_encode(struct encoder *enc, const struct proto_field *field,
+                          const struct jnode *value)
 {
     if (field->kind == PROTO_UNKNOWN || (proto_is_message(field) && field->type == NULL)) {
         return encoding_refuse(&enc->path, "the registry has not sent its type");
     }
     if (proto_is_message(field)) {
-        return message_encode(enc, field->type, value, out);
+        bool is_decimal = field->type->form == FORM_DECIMAL && is_number_or_string(value);
+        return is_decimal ? decimal_encode(enc, field, value)
+                          : message_encode(enc, field->type, value);
     }
-    if (scalar_encode(field, value, out)) {
+
+    if (scalar_encode(field, value, enc->out)) {
         return STI_OK;
     }
-
-    const char *name = field->kind == PROTO_ENUM ? "enum" : proto_scalar_name(field->kind);
-    return encoding_mismatch(&enc->path, value, field->type != NULL ? field->type->name + 1 : name,
-                             field->kind == PROTO_BYTES);
+    if (field->kind == PROTO_ENUM && field->type != NULL) {
+        return enum_refuse(enc, field->type, value);
+    }
+    return encoding_misfit(&enc->path, value,
+                           field->kind == PROTO_ENUM ? "enum" : proto_scalar_name(field->kind),
+                           field->kind == PROTO_BYTES);
 }
 
-/* Append a field with this content, and free the content. */
-static void field_put(struct buffer *out, int32_t number, enum wire_type wire,
-                      struct buffer *content)
+static bool is_zero(const struct buffer *out, size_t pos)
 {
-    uint64_t tag = (uint64_t)(uint32_t)number << 3;
-
-    buffer_put_uvarint(out, tag | wire);
-    if (wire == WIRE_BYTES) {
-        buffer_put_uvarint(out, content->len);
+    while (pos < out->len && out->data[pos] == 0) {
+        pos++;
     }
-    buffer_put(out, content->data, content->len);
-    if (wire == WIRE_GROUP) {
-        buffer_put_uvarint(out, tag | WIRE_GROUP_END);
-    }
-
-    out->failed |= content->failed;
-    free(content->data);
-}
-
-static bool is_default(enum wire_type wire, const struct buffer *content)
-{
-    for (size_t i = 0; i < content->len; i++) {
-        if (wire == WIRE_BYTES || content->data[i] != 0) {
-            return false;
-        }
-    }
-    return true;
+    return pos == out->len;
 }
 
 /* @param is_implicit  leave out a zero or an empty string */
-static int single_encode(struct encoder *enc, const struct proto_field *field, json_t *value,
-                         bool is_implicit, struct buffer *out)
+static int single_encode(struct encoder *enc, const struct proto_field *field,
+                         const struct jnode *value, bool is_implicit)
 {
-    enum wire_type wire = field->kind == PROTO_GROUP ? WIRE_GROUP : wire_of(field->kind);
-    struct buffer content = {0};
+    struct buffer *out = enc->out;
+    enum wire_type wire = field->kind == PROTO_GROUP ? WIRE_GROUP : field->wire;
+    size_t start = out->len;
 
-    int rc = content_encode(enc, field, value, &content);
-    if (is_implicit && is_default(wire, &content) && !content.failed) {
-        free(content.data);
+    if (wire == WIRE_BYTES) {
+        (void)sized_begin(out, field->number);
     } else {
-        field_put(out, field->number, wire, &content);
+        tag_put(out, field->number, wire);
+    }
+
+    size_t pos = out->len;
+    int rc = content_encode(enc, field, value);
+    if (is_implicit && (wire == WIRE_BYTES ? out->len == pos : is_zero(out, pos))) {
+        out->len = start;
+    } else if (wire == WIRE_BYTES) {
+        sized_end(out, pos);
+    } else if (wire == WIRE_GROUP) {
+        tag_put(out, field->number, WIRE_GROUP_END);
     }
     return rc;
 }
 
-static int array_encode(struct encoder *enc, const struct proto_field *field, json_t *array,
-                        struct buffer *out)
+static int array_encode(struct encoder *enc, const struct proto_field *field,
+                        const struct jnode *array)
 {
-    if (!json_is_array(array)) {
-        return encoding_mismatch(&enc->path, array, "array", false);
+    if (array->kind != JNODE_ARRAY) {
+        return encoding_misfit(&enc->path, array, "array", false);
     }
 
-    bool is_packed = field->is_packed && wire_of(field->kind) != WIRE_BYTES;
-    struct buffer packed = {0};
-    int rc = STI_OK;
-    for (size_t i = 0; rc == STI_OK && i < json_array_size(array); i++) {
-        json_t *item = json_array_get(array, i);
-        rc = is_packed ? content_encode(enc, field, item, &packed)
-                       : single_encode(enc, field, item, false, out);
-    }
-
-    if (is_packed && json_array_size(array) > 0) {
-        field_put(out, field->number, WIRE_BYTES, &packed);
-    }
-    return rc;
-}
-
-/* The key of an entry is a name in JSON, whatever its type is. */
-static int entry_encode(struct encoder *enc, const struct proto_type *entry, const char *name,
-                        json_t *value, struct buffer *out)
-{
-    bool is_true = strcmp(name, "true") == 0;
-    bool is_bool = entry->fields[0].kind == PROTO_BOOL && (is_true || strcmp(name, "false") == 0);
-    json_t *key = is_bool ? json_boolean(is_true) : xcheck(json_string_nocheck(name));
-
-    int rc = single_encode(enc, &entry->fields[0], key, false, out);
-    json_decref(key);
-    return rc == STI_OK ? single_encode(enc, &entry->fields[1], value, false, out) : rc;
-}
-
-static int map_encode(struct encoder *enc, const struct proto_field *field, json_t *object,
-                      struct buffer *out)
-{
-    const char *name;
-    json_t *value;
-
-    if (!json_is_object(object)) {
-        return encoding_mismatch(&enc->path, object, "map", false);
-    }
-
-    json_object_foreach(object, name, value)
+    bool is_packed = field->is_packed && array->count > 0;
+    size_t pos = is_packed ? sized_begin(enc->out, field->number) : 0;
+    JNODE_EACH_ITEM(item, array)
     {
-        struct buffer entry = {0};
-        int rc = entry_encode(enc, field->type, name, value, &entry);
-        field_put(out, field->number, WIRE_BYTES, &entry);
+        int rc =
+            is_packed ? content_encode(enc, field, item) : single_encode(enc, field, item, false);
         if (rc != STI_OK) {
             return rc;
         }
     }
+
+    if (is_packed) {
+        sized_end(enc->out, pos);
+    }
     return STI_OK;
 }
 
-static int member_encode(struct encoder *enc, const struct proto_type *type, struct member member,
-                         struct buffer *out)
+/* The key of an entry is a name in JSON, whatever its type is. */
+static int entry_encode(struct encoder *enc, const struct proto_type *entry,
+                        const struct jnode *name)
 {
-    const struct proto_field *field = member.field;
-    if (enc->path.depth == DECODING_DEPTH_MAX) {
+    struct jnode key = *name;
+    if (entry->fields[0].kind == PROTO_BOOL && jnode_is_text(name, "true", 4)) {
+        key.kind = JNODE_TRUE;
+    } else if (entry->fields[0].kind == PROTO_BOOL && jnode_is_text(name, "false", 5)) {
+        key.kind = JNODE_FALSE;
+    }
+
+    int rc = single_encode(enc, &entry->fields[0], &key, false);
+    return rc == STI_OK ? single_encode(enc, &entry->fields[1], name + 1, false) : rc;
+}
+
+static int map_encode(struct encoder *enc, const struct proto_field *field,
+                      const struct jnode *object)
+{
+    if (object->kind != JNODE_OBJECT) {
+        return encoding_misfit(&enc->path, object, "map", false);
+    }
+
+    JNODE_EACH_NAME(name, object)
+    {
+        size_t pos = sized_begin(enc->out, field->number);
+        int rc = entry_encode(enc, field->type, name);
+        if (rc != STI_OK) {
+            return rc;
+        }
+        sized_end(enc->out, pos);
+    }
+    return STI_OK;
+}
+
+/* @param name  for errors; NULL for the field of a wrapper */
+static int member_encode(struct encoder *enc, const struct proto_field *field, const char *name,
+                         const struct jnode *value)
+{
+    if (enc->path.depth >= DECODING_DEPTH_MAX) {
         return encoding_refuse(&enc->path, "the data exceeds 200 levels");
     }
 
-    /* The well-known types are proto3. Only Value has a oneof. */
-    bool is_value = type->form == FORM_WRAPPER && type->field_count > 1;
-    bool is_proto3 = type->is_proto3 || type->form != FORM_OBJECT;
-    bool is_implicit = is_proto3 && !is_value && !field->has_presence && !proto_is_message(field);
-
     int rc;
-    enc->path.names[enc->path.depth++] = member.name;
-    if (field->is_map && proto_is_valid_entry(field->type)) {
-        rc = map_encode(enc, field, member.value, out);
+    enc->path.names[enc->path.depth++] = name;
+    if (field->is_map) {
+        rc = map_encode(enc, field, value);
     } else if (field->is_repeated) {
-        rc = array_encode(enc, field, member.value, out);
+        rc = array_encode(enc, field, value);
     } else {
-        rc = single_encode(enc, field, member.value, is_implicit, out);
+        rc = single_encode(enc, field, value, field->is_implicit);
     }
     enc->path.depth--;
     return rc;
 }
 
 /* ---- objects --------------------------------------------------------------------------------- */
-
-static const struct proto_field *field_named(const struct proto_type *type, const char *name)
-{
-    char *camel = xstrdup(name);
-    camel[proto_camel_case(camel, strlen(camel))] = '\0';
-
-    const struct proto_field *found = NULL;
-    for (uint32_t i = 0; i < type->field_count; i++) {
-        if (strcmp(type->fields[i].name, name) == 0) {
-            found = &type->fields[i];
-            break;
-        }
-        if (strcmp(type->fields[i].name, camel) == 0) {
-            found = &type->fields[i];
-        }
-    }
-
-    free(camel);
-    return found;
-}
 
 /* True for a field in which null is a value. */
 static bool takes_null(const struct proto_field *field)
@@ -325,213 +461,199 @@ static bool takes_null(const struct proto_field *field)
     return type->form == FORM_NULL || (type->form == FORM_WRAPPER && type->field_count > 1);
 }
 
-/* Find the fields that an object sets. `members` has room for all its members. */
-static int members_find(struct encoder *enc, const struct proto_type *type, json_t *object,
-                        struct member *members, size_t *count)
+/* The name of a member as it was written, with a terminating zero. */
+static const char *name_of(struct member member)
 {
-    const char *name;
-    json_t *value;
-
-    json_object_foreach(object, name, value)
-    {
-        const struct proto_field *field = field_named(type, name);
-        if (field == NULL) {
-            return encoding_refuse(&enc->path, "%.60s has no field \"%.40s\"", type->name + 1,
-                                   name);
-        }
-        if (json_is_null(value) && !takes_null(field)) {
-            continue;
-        }
-
-        for (size_t i = 0; i < *count; i++) {
-            if (members[i].field->slot == field->slot) {
-                return encoding_refuse(&enc->path, "only one of \"%.40s\" and \"%.40s\" can be set",
-                                       members[i].name, name);
-            }
-        }
-        members[(*count)++] = (struct member){field, name, value};
-    }
-    return STI_OK;
+    const struct proto_field *field = member.field;
+    return member.name->len == field->name_len ? field->name : field->own_name;
 }
 
-static int member_compare(const void *left, const void *right)
+static int slot_compare(const void *left, const void *right)
+{
+    const struct member *a = left, *b = right;
+
+    if (a->field->slot != b->field->slot) {
+        return a->field->slot < b->field->slot ? -1 : 1;
+    }
+    return (a->name > b->name) - (a->name < b->name);
+}
+
+static int number_order(const void *left, const void *right)
 {
     const struct member *a = left, *b = right;
     return (a->field > b->field) - (a->field < b->field); /* the fields are sorted by number */
 }
 
-static int object_encode(struct encoder *enc, const struct proto_type *type, json_t *object,
-                         struct buffer *out)
+/* Sort members by their numbers, and refuse two for one field or oneof. */
+static int members_sort(struct encoder *enc, struct member *members, size_t count)
 {
-    struct member *members = xcalloc(json_object_size(object) + 1, sizeof *members);
-    size_t count = 0, next = 0;
+    qsort(members, count, sizeof *members, slot_compare);
 
-    int rc = members_find(enc, type, object, members, &count);
-    qsort(members, count, sizeof *members, member_compare);
+    bool is_sorted = true;
+    for (size_t i = 1; i < count; i++) {
+        if (members[i - 1].field->slot == members[i].field->slot) {
+            return encoding_refuse(&enc->path, "only one of \"%.40s\" and \"%.40s\" can be set",
+                                   name_of(members[i - 1]), name_of(members[i]));
+        }
+        is_sorted &= members[i - 1].field < members[i].field;
+    }
 
-    for (uint32_t i = 0; rc == STI_OK && i < type->field_count; i++) {
+    if (!is_sorted) {
+        qsort(members, count, sizeof *members, number_order);
+    }
+    return STI_OK;
+}
+
+/* Find the fields that an object sets, in the order of their numbers.
+ * @param members  room for all members @param skipped  a value to pass over, or NULL */
+static int members_find(struct encoder *enc, const struct proto_type *type,
+                        const struct jnode *object, const struct jnode *skipped,
+                        struct member *members, size_t *count)
+{
+    uint32_t next = 0; /* the field that is likely to follow */
+    bool is_sorted = true;
+
+    JNODE_EACH_NAME(name, object)
+    {
+        if (name + 1 == skipped) {
+            continue;
+        }
+
+        bool is_next = next < type->field_count &&
+                       jnode_is_text(name, type->fields[next].name, type->fields[next].name_len);
+        const struct proto_field *field =
+            is_next ? &type->fields[next] : proto_field_named(type, name->text, name->len);
+        if (field == NULL) {
+            return encoding_refuse(&enc->path, "%.60s has no field \"%.*s\"", type->name + 1,
+                                   (int)MIN(name->len, 40), name->text);
+        }
+
+        next = (uint32_t)(field - type->fields) + 1;
+        if (name[1].kind != JNODE_NULL || takes_null(field)) {
+            const struct proto_field *last = *count > 0 ? members[*count - 1].field : NULL;
+            is_sorted &= last == NULL || (last < field && last->slot < field->slot);
+            members[(*count)++] = (struct member){field, name};
+        }
+    }
+    return is_sorted ? STI_OK : members_sort(enc, members, *count);
+}
+
+static int required_check(struct encoder *enc, const struct proto_type *type,
+                          const struct member *members, size_t count)
+{
+    uint32_t found = 0;
+    for (size_t i = 0; i < count; i++) {
+        found += members[i].field->is_required;
+    }
+
+    for (size_t i = 0, next = 0; found < type->required_count && i < type->field_count; i++) {
         const struct proto_field *field = &type->fields[i];
         if (next < count && members[next].field == field) {
-            rc = member_encode(enc, type, members[next++], out);
+            next++;
         } else if (field->is_required) {
-            rc =
-                encoding_refuse(&enc->path, "the required field \"%.40s\" is missing", field->name);
+            return encoding_refuse(&enc->path, "the required field \"%.40s\" is missing",
+                                   field->name);
         }
     }
+    return STI_OK;
+}
 
-    free(members);
+static int object_encode(struct encoder *enc, const struct proto_type *type,
+                         const struct jnode *object, const struct jnode *skipped)
+{
+    struct member local[LOCAL_MEMBERS];
+    struct member *members =
+        object->count <= LOCAL_MEMBERS ? local : malloc(object->count * sizeof *members);
+    if (members == NULL) {
+        enc->out->failed = true;
+        return STI_E_NO_MEMORY;
+    }
+
+    size_t count = 0;
+    int rc = members_find(enc, type, object, skipped, members, &count);
+    if (rc == STI_OK && type->required_count > 0) {
+        rc = required_check(enc, type, members, count);
+    }
+    for (size_t i = 0; rc == STI_OK && i < count; i++) {
+        rc = member_encode(enc, members[i].field, name_of(members[i]), members[i].name + 1);
+    }
+
+    if (members != local) {
+        free(members);
+    }
     return rc;
-}
-
-/* ---- well-known types: these turn their text into an object, or return NULL ------------------ */
-
-static json_t *time_object(int64_t seconds, int64_t nanos)
-{
-    return xcheck(
-        json_pack("{s:I,s:I}", "seconds", (json_int_t)seconds, "nanos", (json_int_t)nanos));
-}
-
-static json_t *timestamp_parse(const json_t *value)
-{
-    int64_t seconds, nanos;
-
-    if (!logical_parse_timestamp(value, &seconds, &nanos)) {
-        return NULL;
-    }
-    return seconds >= TIMESTAMP_S_MIN && seconds <= TIMESTAMP_S_MAX ? time_object(seconds, nanos)
-                                                                    : NULL;
-}
-
-/* A duration is a text such as "-1.500s". */
-static json_t *duration_parse(const char *text)
-{
-    int sign = text[0] == '-' ? -1 : 1;
-    text += sign < 0;
-    if (!isdigit((uint8_t)text[0])) {
-        return NULL;
-    }
-
-    char *rest;
-    int64_t seconds = strtoll(text, &rest, 10), nanos = 0;
-    if (rest[0] == '.' && isdigit((uint8_t)rest[1])) {
-        rest++;
-        for (int64_t unit = 100000000; unit > 0 && isdigit((uint8_t)*rest); unit /= 10) {
-            nanos += (*rest++ - '0') * unit;
-        }
-    }
-
-    bool fits = strcmp(rest, "s") == 0 && seconds <= DURATION_S_MAX;
-    return fits ? time_object(sign * seconds, sign * nanos) : NULL;
-}
-
-/* A field mask is a text such as "user.displayName,photo". Its paths are stored in snake_case. */
-static json_t *field_mask_parse(const char *text)
-{
-    json_t *paths = xcheck(json_array());
-    char *snake = xmalloc(2 * strlen(text) + 1), *end = snake;
-
-    for (const char *at = text; *at != '\0'; at++) {
-        if (*at >= 'A' && *at <= 'Z') {
-            *end++ = '_';
-            *end++ = (char)(*at - 'A' + 'a');
-        } else {
-            *end++ = *at;
-        }
-    }
-    *end = '\0';
-
-    for (char *rest = text[0] != '\0' ? snake : NULL; rest != NULL;) {
-        if (json_array_append_new(paths, json_string(strsep(&rest, ","))) != 0) {
-            xalloc_fail();
-        }
-    }
-
-    free(snake);
-    return xcheck(json_pack("{s:o}", "paths", paths));
-}
-
-static json_t *text_parse(enum proto_form form, const json_t *value)
-{
-    const char *text = encoding_text(value);
-    if (!json_is_string(value) || strlen(text) != json_string_length(value)) {
-        return NULL;
-    }
-
-    switch (form) {
-    case FORM_TIMESTAMP:
-        return timestamp_parse(value);
-    case FORM_DURATION:
-        return duration_parse(text);
-    case FORM_FIELD_MASK:
-        return field_mask_parse(text);
-    default:
-        return NULL;
-    }
 }
 
 /* ---- messages -------------------------------------------------------------------------------- */
 
 /* The field that a wrapper is shown as. A Value has one for each type of JSON. */
-static const struct proto_field *wrapped_field(const struct proto_type *type, const json_t *value)
+static const struct proto_field *wrapped_field(const struct proto_type *type,
+                                               const struct jnode *value)
 {
     static const int indexes[] = {
-        [JSON_NULL] = 0, [JSON_INTEGER] = 1, [JSON_REAL] = 1,   [JSON_STRING] = 2,
-        [JSON_TRUE] = 3, [JSON_FALSE] = 3,   [JSON_OBJECT] = 4, [JSON_ARRAY] = 5};
+        [JNODE_NULL] = 0,  [JNODE_NUMBER] = 1, [JNODE_STRING] = 2, [JNODE_TRUE] = 3,
+        [JNODE_FALSE] = 3, [JNODE_OBJECT] = 4, [JNODE_ARRAY] = 5};
 
-    return &type->fields[type->field_count > 1 ? indexes[json_typeof(value)] : 0];
+    return &type->fields[type->field_count > 1 ? indexes[value->kind] : 0];
 }
 
 /* If the schema has the type of an Any, its content is JSON too. Otherwise it is Base64. */
-static int any_encode(struct encoder *enc, const struct proto_type *any, json_t *object,
-                      struct buffer *out)
+static int any_encode(struct encoder *enc, const struct proto_type *any, const struct jnode *object)
 {
-    json_t *url = json_object_get(object, "@type");
-    const char *slash = strrchr(encoding_text(url), '/');
-    const char *name = slash != NULL ? slash + 1 : encoding_text(url);
-    const struct proto_type *type = proto_type_find(enc->schema, name, strlen(name));
+    const struct jnode *url = jnode_get(object, "@type");
+    const struct proto_type *type =
+        jnode_is(url, JNODE_STRING) ? proto_type_of_url(enc->schema, url->text, url->len) : NULL;
     if (type == NULL) {
-        return object_encode(enc, any, object, out);
+        return object_encode(enc, any, object, NULL);
     }
 
-    json_t *rest = xcheck(json_copy(object));
-    (void)json_object_del(rest, "@type");
-    json_t *value = rest;
-    if (type->form != FORM_OBJECT) {
-        value = json_object_size(rest) == 1 ? json_object_get(rest, "value") : NULL;
+    const struct jnode *value = jnode_get(object, "value");
+    if (!proto_is_inline_in_any(type) && (value == NULL || object->count != 2)) {
+        return encoding_refuse(&enc->path, "expected only \"@type\" and \"value\"");
+    }
+    if (enc->path.depth >= DECODING_DEPTH_MAX) {
+        return encoding_refuse(&enc->path, "the data exceeds 200 levels");
     }
 
-    const struct proto_field content = {.number = 2, .kind = PROTO_MESSAGE, .type = type};
-    int rc = single_encode(enc, &any->fields[0], url, true, out);
-    if (value == NULL) {
-        rc = encoding_refuse(&enc->path, "expected only \"@type\" and \"value\"");
-    } else if (rc == STI_OK) {
-        rc = single_encode(enc, &content, value, true, out);
-    }
+    (void)single_encode(enc, &any->fields[0], url, true);
+    size_t start = enc->out->len, pos = sized_begin(enc->out, 2);
 
-    json_decref(rest);
+    enc->path.names[enc->path.depth++] = NULL;
+    int rc = proto_is_inline_in_any(type) ? object_encode(enc, type, object, url)
+                                          : message_encode(enc, type, value);
+    enc->path.depth--;
+
+    if (enc->out->len == pos) {
+        enc->out->len = start;
+    } else {
+        sized_end(enc->out, pos);
+    }
     return rc;
 }
 
-static int message_encode(struct encoder *enc, const struct proto_type *type, json_t *value,
-                          struct buffer *out)
+static int message_encode(struct encoder *enc, const struct proto_type *type,
+                          const struct jnode *value)
 {
     if (type->form == FORM_WRAPPER) {
-        return member_encode(enc, type, (struct member){wrapped_field(type, value), NULL, value},
-                             out);
+        return member_encode(enc, wrapped_field(type, value), NULL, value);
     }
-    if (json_is_object(value)) {
-        return type->form == FORM_ANY ? any_encode(enc, type, value, out)
-                                      : object_encode(enc, type, value, out);
+    if (value->kind == JNODE_OBJECT) {
+        return type->form == FORM_ANY ? any_encode(enc, type, value)
+                                      : object_encode(enc, type, value, NULL);
     }
-
-    json_t *object = text_parse(type->form, value);
-    if (object == NULL) {
-        return encoding_mismatch(&enc->path, value, type->name + 1, false);
+    if (type->form == FORM_DECIMAL && is_number_or_string(value)) {
+        return decimal_encode(enc, &(struct proto_field){0}, value);
     }
 
-    int rc = object_encode(enc, type, object, out);
-    json_decref(object);
-    return rc;
+    bool fits = value->kind == JNODE_STRING;
+    if (fits && type->form == FORM_FIELD_MASK) {
+        field_mask_encode(value, enc->out);
+    } else if (type->form == FORM_TIMESTAMP) {
+        fits = fits && timestamp_encode(value, enc->out);
+    } else {
+        fits = fits && type->form == FORM_DURATION && duration_encode(value, enc->out);
+    }
+    return fits ? STI_OK : encoding_misfit(&enc->path, value, type->name + 1, false);
 }
 
 /* Write the path of indexes from the file to a message. A message's name begins with that of each
@@ -554,7 +676,7 @@ static bool indexes_put(const struct proto_type *file, const struct proto_type *
             i++;
         }
     }
-    if (scope != wanted) {
+    if (scope != wanted || wanted->form == FORM_MAP_ENTRY) {
         return false;
     }
 
@@ -569,8 +691,8 @@ static bool indexes_put(const struct proto_type *file, const struct proto_type *
     return true;
 }
 
-int encode_protobuf(const struct proto_schema *schema, const char *message, json_t *value,
-                    struct buffer *out, struct sti_err *err)
+int encode_protobuf(const struct proto_schema *schema, const char *message,
+                    const struct jnode *value, struct buffer *out, struct sti_err *err)
 {
     const struct proto_type *file = proto_root(schema);
     if (file == NULL) {
@@ -588,7 +710,13 @@ int encode_protobuf(const struct proto_schema *schema, const char *message, json
                            message != NULL ? " " : "", message != NULL ? message : "");
     }
 
-    struct encoder enc = {.schema = schema, .path.err = err};
-    int rc = message_encode(&enc, type, value, out);
+    /* The names of the path are not cleared, which would cost more than a small message. */
+    struct encoder enc;
+    enc.schema = schema;
+    enc.out = out;
+    enc.path.depth = 0;
+    enc.path.err = err;
+
+    int rc = message_encode(&enc, type, value);
     return out->failed ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory") : rc;
 }
