@@ -115,8 +115,8 @@ const char *decode_protobuf_name(struct decoding *dec, const struct proto_schema
 /* Append a list of message indexes, and the message. `value` is borrowed, and not changed.
  * @param message  its full name; NULL: the first message of the schema
  * @return as encode_avro; STI_E_UNSUPPORTED: the registry has sent no descriptor */
-int encode_protobuf(const struct proto_schema *schema, const char *message, json_t *value,
-                    struct buffer *out, struct sti_err *err);
+int encode_protobuf(const struct proto_schema *schema, const char *message,
+                    const struct jnode *value, struct buffer *out, struct sti_err *err);
 
 /* ---- avro.c and avro_encode.c ---- */
 

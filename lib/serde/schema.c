@@ -77,10 +77,7 @@ static const char *protobuf_decode(const struct serde_schema *schema, const uint
 static int protobuf_encode(const struct serde_schema *schema, const char *message,
                            const struct jnode *value, struct buffer *out, struct sti_err *err)
 {
-    json_t *json = jansson_of(value);
-    int rc = encode_protobuf(parsed_of(schema)->protobuf, message, json, out, err);
-    json_decref(json);
-    return rc;
+    return encode_protobuf(parsed_of(schema)->protobuf, message, value, out, err);
 }
 
 /* ---- JSON Schema ----------------------------------------------------------------------------- */

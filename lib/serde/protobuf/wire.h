@@ -5,6 +5,8 @@
 #ifndef STREAMIT_LIB_SERDE_PROTOBUF_WIRE_H
 #define STREAMIT_LIB_SERDE_PROTOBUF_WIRE_H
 
+#include <stdbool.h>
+
 #include "lib/base/encoding.h"
 
 enum wire_type { WIRE_VARINT, WIRE_FIXED64, WIRE_BYTES, WIRE_GROUP, WIRE_GROUP_END, WIRE_FIXED32 };
