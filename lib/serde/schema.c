@@ -26,16 +26,6 @@ static void schema_free(struct serde_schema *schema)
     free(schema);
 }
 
-/* The encoders take Jansson's values. */
-static json_t *jansson_of(const struct jnode *value)
-{
-    struct buffer text = {0};
-    jnode_put(&text, value);
-    json_t *json = json_loadb((char *)text.data, text.len, JSON_DECODE_ANY | JSON_ALLOW_NUL, NULL);
-    free(text.data);
-    return json != NULL ? json : json_stringn(value->text, value->len);
-}
-
 /* ---- Avro ------------------------------------------------------------------------------------ */
 
 static const char *avro_decode(const struct serde_schema *schema, const uint8_t *data, size_t len,
@@ -52,10 +42,7 @@ static int avro_encode(const struct serde_schema *schema, const char *message,
                        const struct jnode *value, struct buffer *out, struct sti_err *err)
 {
     (void)message;
-    json_t *json = jansson_of(value);
-    int rc = encode_avro(parsed_of(schema)->avro, json, out, err);
-    json_decref(json);
-    return rc;
+    return encode_avro(parsed_of(schema)->avro, value, out, err);
 }
 
 /* ---- Protobuf -------------------------------------------------------------------------------- */
@@ -164,6 +151,7 @@ int serde_schema_new(const char *type, const json_t *texts, struct serde_schema 
     } else if (strcmp(type, "AVRO") == 0) {
         schema->codec = &avro;
         rc = writer_schema_new(texts, &parsed->avro, err);
+        bytes = rc == STI_OK ? writer_schema_bytes(parsed->avro) : 0;
     } else {
         schema->codec = &protobuf;
         schema->is_protobuf = true;

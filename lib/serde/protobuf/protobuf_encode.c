@@ -378,8 +378,7 @@ static int array_encode(struct encoder *enc, const struct proto_field *field,
 
     bool is_packed = field->is_packed && array->count > 0;
     size_t pos = is_packed ? sized_begin(enc->out, field->number) : 0;
-    JNODE_EACH_ITEM(item, array)
-    {
+    JNODE_EACH_ITEM (item, array) {
         int rc =
             is_packed ? content_encode(enc, field, item) : single_encode(enc, field, item, false);
         if (rc != STI_OK) {
@@ -415,8 +414,7 @@ static int map_encode(struct encoder *enc, const struct proto_field *field,
         return encoding_misfit(&enc->path, object, "map", false);
     }
 
-    JNODE_EACH_NAME(name, object)
-    {
+    JNODE_EACH_NAME (name, object) {
         size_t pos = sized_begin(enc->out, field->number);
         int rc = entry_encode(enc, field->type, name);
         if (rc != STI_OK) {
@@ -513,8 +511,7 @@ static int members_find(struct encoder *enc, const struct proto_type *type,
     uint32_t next = 0; /* the field that is likely to follow */
     bool is_sorted = true;
 
-    JNODE_EACH_NAME(name, object)
-    {
+    JNODE_EACH_NAME (name, object) {
         if (name + 1 == skipped) {
             continue;
         }
