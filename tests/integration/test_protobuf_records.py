@@ -21,6 +21,14 @@ BUILTIN = Path(harness.ROOT, "proto", "builtin")
 P3 = 'syntax = "proto3"; '
 
 
+def compiled(folder, *names):
+    """The descriptors of files, after those of their imports."""
+    command = ["protoc", f"-I{folder}", f"-I{BUILTIN}", "--include_imports", "-o/dev/stdout", *names]
+    done = subprocess.run(command, capture_output=True)
+    assert done.returncode == 0, done.stderr
+    return descriptor_pb2.FileDescriptorSet.FromString(done.stdout).file
+
+
 class RandomSchema(random_protobuf.Messages):
     """A file of proto2 or proto3 whose messages use each other and the built-in types, and random values for it."""
 
@@ -30,17 +38,17 @@ class RandomSchema(random_protobuf.Messages):
     def __init__(self, folder, rng):
         self.rng, self.proto3, self.counter = rng, rng.random() < 0.5, itertools.count(1)
         self.indexes = {"p.A": [0], "p.A.In": [0, 0], "p.B": [1], "p.B.In": [1, 0], "p.B.Other": [1, 1]}
+        extension = self.type().replace(".Value", ".Struct")  # Python cannot parse null into an extension
         self.text = f"""syntax = "proto{3 if self.proto3 else 2}"; package p;
             {"".join(f'import "google/{name}.proto";' for name in self.IMPORTS)}
             enum State {{ NEW = 0; PAID = 1; FAR = 77; }}
             message A {{ {self.fields()} message In {{ {self.fields()} }} {"" if self.proto3 else "extensions 900;"} }}
             message B {{ {self.fields()} message In {{}} {self.fields()} message Other {{ {self.fields()} }} }}
-            {"" if self.proto3 else f"extend A {{ optional {self.type()} more_data = 900; }}"}"""
+            {"" if self.proto3 else f"extend A {{ optional {extension} more_data = 900; }}"}"""
 
         Path(folder, "p.proto").write_text(self.text)
-        command = ["protoc", "-I.", f"-I{BUILTIN}", "--include_imports", "-o/dev/stdout", "p.proto"]
         self.pool = descriptor_pool.DescriptorPool()
-        for file in descriptor_pb2.FileDescriptorSet.FromString(subprocess.check_output(command, cwd=folder)).file:
+        for file in compiled(folder, "p.proto"):
             self.pool.Add(file)
         self.factory = message_factory.MessageFactory(self.pool)
         self.factory.GetMessages(["p.proto"])
@@ -155,8 +163,7 @@ class Records(harness.TestCase):
 
     def test_each_built_in_message_can_be_read_and_written(self):
         files = [str(path.relative_to(BUILTIN)) for path in sorted(BUILTIN.rglob("*.proto"))]
-        command = ["protoc", "-I.", "--include_imports", "-o/dev/stdout", "google/protobuf/api.proto", *files]
-        found = descriptor_pb2.FileDescriptorSet.FromString(subprocess.check_output(command, cwd=BUILTIN)).file
+        found = compiled(BUILTIN, "google/protobuf/api.proto", *files)
         names = [f"{file.package}.{message.name}" for file in found for message in file.message_type]
         self.assertIn("confluent.type.Variant", names)
 
