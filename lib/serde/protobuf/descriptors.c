@@ -280,8 +280,8 @@ static void name_read(struct proto_schema *schema, struct wire in, uint32_t numb
         schema->failure = "it exceeds 512 bytes in a name";
         len = 0;
     }
+    memset(out, 0, NAME_BYTES_MAX + 1);
     memcpy(out, field.data, len);
-    out[len] = '\0';
 }
 
 /* Read the parameters "scale" and "precision" of the option confluent.field_meta. */
