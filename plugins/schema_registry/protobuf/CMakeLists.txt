@@ -20,6 +20,7 @@ add_executable(schema_registry_child child/builtin.cc child/link.cc child/main.c
   child/read.cc child.pb.cc "${PROJECT_SOURCE_DIR}/lib/base/confine.c")
 target_include_directories(schema_registry_child PRIVATE "${PROJECT_SOURCE_DIR}")
 target_compile_definitions(schema_registry_child PRIVATE STREAMIT_SANITIZED=0)
+streamit_protobuf_builtin(schema_registry_child child/builtin.cc)
 target_compile_features(schema_registry_child PRIVATE cxx_std_17)
 target_compile_options(schema_registry_child PRIVATE -Wall -Wextra -Wshadow -Wconversion)
 target_include_directories(schema_registry_child SYSTEM PRIVATE "${CMAKE_CURRENT_BINARY_DIR}")
