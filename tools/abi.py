@@ -30,6 +30,7 @@ UNSTABLE = (
     "peer_sim.h",
     "alloc.h",
     "base64.h",
+    "child.h",
     "engine.h",
     "fault.h",
     "option_row.h",

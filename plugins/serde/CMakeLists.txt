@@ -2,11 +2,11 @@ if(NOT TARGET lib_serde_codecs)
   return()
 endif()
 
-streamit_plugin(serde plugin.c calls.c exchange.c schemas.c LINK lib_base streamit_batch)
+streamit_plugin(serde plugin.c calls.c exchange.c schemas.c LINK lib_base streamit_engine streamit_batch)
 
 # The worker: lib/streamit/serde_worker, beside the plugin.
 add_executable(serde_worker worker/main.c worker/decode.c worker/encode.c worker/schemas.c)
-target_link_libraries(serde_worker PRIVATE streamit_flags lib_serde_codecs)
+target_link_libraries(serde_worker PRIVATE streamit_flags streamit_engine lib_serde_codecs)
 set_target_properties(serde_worker PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${STREAMIT_PLUGIN_DIR}" INSTALL_RPATH "$ORIGIN/..")
 add_custom_command(TARGET serde_worker POST_BUILD COMMAND chmod go-w "$<TARGET_FILE:serde_worker>" VERBATIM)
 add_dependencies(serde serde_worker)

@@ -194,7 +194,7 @@ static int result_deliver(struct call *call, const struct exchange *exchange, st
 
     bool is_in_range = result.next >= call->wire.from && result.next <= call->wire.to;
     if (!is_in_range || !items_visit(call, in, result.next, true)) {
-        (void)child_end(&call->service->worker);
+        (void)sti_child_end(&call->service->worker);
         return sti_err_set(err, STI_E_UNAVAILABLE, "the result of the decoder is malformed");
     }
 

@@ -11,7 +11,7 @@
 #include "service.h"
 
 /* An idle worker sends nothing, so an event means that it has ended. */
-static bool has_ended(const struct child *worker)
+static bool has_ended(const struct sti_child *worker)
 {
     struct pollfd event = {.fd = worker->fd, .events = POLLIN};
     return poll(&event, 1, 0) > 0;
@@ -19,12 +19,12 @@ static bool has_ended(const struct child *worker)
 
 static int worker_start(struct service *service, struct sti_err *err)
 {
-    char path[PATH_MAX], version[] = WIRE_VERSION, memory[24];
+    char path[STI_CHILD_PATH_SIZE], version[] = WIRE_VERSION, memory[24];
     char *const arguments[] = {path, version, memory, NULL};
 
-    child_path(WIRE_PROGRAM, path);
+    sti_child_path(WIRE_PROGRAM, path);
     (void)snprintf(memory, sizeof memory, "%llu", (unsigned long long)service->memory_bytes);
-    int cause = child_start(&service->worker, arguments, (uint32_t)service->conf->timeout_ms);
+    int cause = sti_child_start(&service->worker, arguments, (uint32_t)service->conf->timeout_ms);
     if (cause != 0) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "cannot start the decoder %.160s: %s", path,
                            strerror(cause));
@@ -38,12 +38,12 @@ static int worker_start(struct service *service, struct sti_err *err)
 
 static int schema_serve(struct call *call)
 {
-    const struct child *worker = &call->service->worker;
+    const struct sti_child *worker = &call->service->worker;
     struct sti_schema_id id;
     struct wire_schema reply = {0};
     char *json = NULL;
 
-    int cause = child_receive(worker, &id, sizeof id);
+    int cause = sti_child_receive(worker, &id, sizeof id);
     if (cause != 0) {
         return cause;
     }
@@ -51,9 +51,9 @@ static int schema_serve(struct call *call)
     if (call_schema_get(call, &id, &json, &reply.err) == STI_OK) {
         reply = (struct wire_schema){.len = strlen(json)};
     }
-    cause = child_send(worker, &reply, sizeof reply);
+    cause = sti_child_send(worker, &reply, sizeof reply);
     if (cause == 0) {
-        cause = child_send(worker, json, reply.len);
+        cause = sti_child_send(worker, json, reply.len);
     }
     free(json);
     return cause;
@@ -68,7 +68,7 @@ static int result_receive(struct service *service, struct exchange *exchange, si
     exchange->result = malloc(len);
     exchange->result_len = len;
     return exchange->result == NULL ? ENOMEM
-                                    : child_receive(&service->worker, exchange->result, len);
+                                    : sti_child_receive(&service->worker, exchange->result, len);
 }
 
 static int converse(struct call *call, struct exchange *exchange)
@@ -77,14 +77,14 @@ static int converse(struct call *call, struct exchange *exchange)
     uint64_t deadline_us = sti_now_us(service->host) + (uint64_t)service->conf->timeout_ms * 1000;
 
     call->wire.body_len = sti_slices_len(exchange->body, 2);
-    int cause = child_send(&service->worker, &call->wire, sizeof call->wire);
+    int cause = sti_child_send(&service->worker, &call->wire, sizeof call->wire);
     for (size_t i = 0; i < 2 && cause == 0; i++) {
-        cause = child_send(&service->worker, exchange->body[i].data, exchange->body[i].len);
+        cause = sti_child_send(&service->worker, exchange->body[i].data, exchange->body[i].len);
     }
 
     while (cause == 0) {
         struct wire_frame frame;
-        cause = child_receive(&service->worker, &frame, sizeof frame);
+        cause = sti_child_receive(&service->worker, &frame, sizeof frame);
         if (cause != 0) {
             break;
         }
@@ -120,7 +120,7 @@ static int failure_explain(const struct service *service, int cause, int status,
     if (signal_number == SIGPROF) {
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "the decoder needs too much CPU time");
     }
-    if (child_has_crashed(status) || cause == EPROTO) {
+    if (sti_child_has_crashed(status) || cause == EPROTO) {
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "the decoder has crashed");
     }
 
@@ -149,7 +149,7 @@ int exchange_run(struct call *call, struct exchange *exchange, struct sti_err *e
     struct service *service = call->service;
 
     if (service->worker.pid != 0 && has_ended(&service->worker)) {
-        (void)child_end(&service->worker);
+        (void)sti_child_end(&service->worker);
         sti_metric_add(service->failures, 1);
     }
     if (service->worker.pid == 0 && worker_start(service, err) != STI_OK) {
@@ -161,7 +161,7 @@ int exchange_run(struct call *call, struct exchange *exchange, struct sti_err *e
         return STI_OK;
     }
 
-    int rc = failure_explain(service, cause, child_end(&service->worker), err);
+    int rc = failure_explain(service, cause, sti_child_end(&service->worker), err);
     sti_metric_add(service->failures, 1);
     sti_log(service->host, STI_LOG_WARN, "decoder_failed",
             "the process that decodes records has failed, and is replaced",

@@ -22,7 +22,7 @@ static void idle_check(struct service *service)
 
     uint64_t due_us = service->used_us + (uint64_t)service->conf->idle_ms * 1000;
     if (service->is_stopping || sti_now_us(host) >= due_us) {
-        (void)child_end(&service->worker);
+        (void)sti_child_end(&service->worker);
     } else {
         service->is_armed = true;
         host->timer_arm(host->ctx, &service->idle_timer, due_us);

@@ -4,8 +4,8 @@
 
 #include <pthread.h>
 
-#include "lib/base/child.h"
 #include "lib/limits/fair_queue.h"
+#include "streamit/child.h"
 #include "wire.h"
 
 struct service_conf {
@@ -19,7 +19,7 @@ struct service {
     struct sti_metric *starts, *failures;
     struct fair_queue turns; /* it has one slot */
     /* The call that has the turn uses it. While there is no call, `mu` protects it. */
-    struct child worker;
+    struct sti_child worker;
 
     pthread_mutex_t mu; /* protects the fields below */
     pthread_cond_t quiet;

@@ -5,7 +5,7 @@ add_custom_command(OUTPUT child.pb-c.c child.pb-c.h
 add_library(schema_registry_protobuf STATIC compare.c protobuf.c spawn.c child.pb-c.c)
 set_source_files_properties(child.pb-c.c child.pb.cc PROPERTIES COMPILE_OPTIONS -w)
 target_include_directories(schema_registry_protobuf SYSTEM PUBLIC "${CMAKE_CURRENT_BINARY_DIR}")
-target_link_libraries(schema_registry_protobuf PUBLIC streamit_flags streamit_sdk lib_base PkgConfig::PROTOBUF_C)
+target_link_libraries(schema_registry_protobuf PUBLIC streamit_flags streamit_engine PkgConfig::PROTOBUF_C)
 
 if(schema_registry_child IN_LIST STREAMIT_LEFT_OUT)
   return()
@@ -17,14 +17,13 @@ set(CMAKE_CXX_FLAGS_RELWITHDEBINFO "-O1 -g1")
 add_custom_command(OUTPUT child.pb.cc child.pb.h
   COMMAND ${PROTOC} -I "${CMAKE_CURRENT_SOURCE_DIR}" --cpp_out=. "${proto}" DEPENDS "${proto}" VERBATIM)
 add_executable(schema_registry_child child/builtin.cc child/link.cc child/main.cc child/model.cc child/print.cc
-  child/read.cc child.pb.cc "${PROJECT_SOURCE_DIR}/lib/base/confine.c")
-target_include_directories(schema_registry_child PRIVATE "${PROJECT_SOURCE_DIR}")
+  child/read.cc child.pb.cc "${PROJECT_SOURCE_DIR}/sdk/engine/confine.c")
 target_compile_definitions(schema_registry_child PRIVATE STREAMIT_SANITIZED=0)
 streamit_protobuf_builtin(schema_registry_child child/builtin.cc)
 target_compile_features(schema_registry_child PRIVATE cxx_std_17)
 target_compile_options(schema_registry_child PRIVATE -Wall -Wextra -Wshadow -Wconversion)
 target_include_directories(schema_registry_child SYSTEM PRIVATE "${CMAKE_CURRENT_BINARY_DIR}")
-target_link_libraries(schema_registry_child PRIVATE PkgConfig::PROTOBUF)
+target_link_libraries(schema_registry_child PRIVATE streamit_sdk PkgConfig::PROTOBUF)
 target_link_options(schema_registry_child PRIVATE -Wl,--as-needed)
 set_target_properties(schema_registry_child PROPERTIES OUTPUT_NAME schema_registry_protobuf
   RUNTIME_OUTPUT_DIRECTORY "${STREAMIT_PLUGIN_DIR}" INSTALL_RPATH "$ORIGIN/..")

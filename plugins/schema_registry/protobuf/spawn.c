@@ -11,8 +11,8 @@
 #include <sys/wait.h>
 
 #include "child_limits.h"
-#include "lib/base/child.h"
 #include "protobuf.h"
+#include "streamit/child.h"
 
 _Static_assert(SR_PB_WALL_S_MAX * 1000 < SR_BLOCK_MS_MAX, "the child's alarm comes first");
 _Static_assert((int)SR_PB_DEPTH_MAX == (int)SR_DEPTH_MAX, "all formats have one limit");
@@ -78,7 +78,7 @@ static int outcome(const char *path, int cause, int status, struct sti_err *err)
                            strerror(cause));
     }
 
-    if (child_has_crashed(status)) {
+    if (sti_child_has_crashed(status)) {
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
                            "the schema crashed the Protobuf parser (signal %d). Make it simpler",
                            signal_number);
@@ -99,16 +99,16 @@ static int outcome(const char *path, int cause, int status, struct sti_err *err)
 int sr_pb_child_run(const uint8_t *request, size_t request_len, uint8_t **reply, size_t *reply_len,
                     struct sti_err *err)
 {
-    char path[PATH_MAX];
+    char path[STI_CHILD_PATH_SIZE];
     char *const arguments[] = {path, NULL};
-    struct child child;
+    struct sti_child child;
 
     *reply = NULL;
     *reply_len = 0;
-    child_path(SR_PB_PROGRAM, path);
+    sti_child_path(SR_PB_PROGRAM, path);
 
     /* The child's own alarm ends it in time. This timeout is for one that was stopped. */
-    int cause = child_start(&child, arguments, SR_PB_WALL_S_MAX * 1000 + 500);
+    int cause = sti_child_start(&child, arguments, SR_PB_WALL_S_MAX * 1000 + 500);
     if (cause != 0) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "cannot start the Protobuf parser: %s. %s %s",
                            strerror(cause), cause == ENOENT ? "Install it as" : "Its file is",
@@ -116,13 +116,13 @@ int sr_pb_child_run(const uint8_t *request, size_t request_len, uint8_t **reply,
     }
 
     /* A child that has ended is no error here: its exit status says why. */
-    cause = child_send(&child, request, request_len);
+    cause = sti_child_send(&child, request, request_len);
     if (cause == 0 || cause == EPIPE) {
         (void)shutdown(child.fd, SHUT_WR);
         cause = reply_receive(child.fd, reply, reply_len);
     }
 
-    int status = child_end(&child);
+    int status = sti_child_end(&child);
     int rc = outcome(path, cause, status, err);
     if (rc != STI_OK) {
         free(*reply);

@@ -9,7 +9,7 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "lib/base/confine.h"
+#include "streamit/child.h"
 #include "worker.h"
 
 enum {
@@ -130,7 +130,7 @@ int main(int argc, char **argv)
 
     uint64_t memory_bytes = strtoull(argv[2], NULL, 10);
     json_object_seed(0); /* it reads a file */
-    confine(memory_bytes, 0);
+    sti_child_confine(memory_bytes, 0);
     for (;;) {
         request_serve(memory_bytes, &in, &out);
     }

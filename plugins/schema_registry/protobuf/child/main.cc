@@ -18,7 +18,7 @@
 
 #include "../child_limits.h"
 #include "child.h"
-#include "lib/base/confine.h"
+#include "streamit/child.h"
 
 namespace
 {
@@ -29,7 +29,7 @@ void limits_set()
 {
     (void)alarm(SR_PB_WALL_S_MAX);
     std::set_new_handler([] { _exit(SR_PB_EXIT_NO_MEMORY); });
-    confine(uint64_t{SR_PB_MEMORY_MIB_MAX} << 20, SR_PB_CPU_S_MAX);
+    sti_child_confine(uint64_t{SR_PB_MEMORY_MIB_MAX} << 20, SR_PB_CPU_S_MAX);
 }
 
 /* ---- conversion ----------------------------------------------------------------------------- */

@@ -1,5 +1,5 @@
-/* confine.c -- see confine.h. */
-#include "confine.h"
+/* confine.c -- lets a helper program give up all that it does not need: see streamit/child.h. */
+#include "streamit/child.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -63,7 +63,7 @@ static void system_calls_restrict(void)
 #endif
 }
 
-void confine(uint64_t memory_bytes, uint32_t cpu_s)
+void sti_child_confine(uint64_t memory_bytes, uint32_t cpu_s)
 {
     /* If the node has died before this call, the input ends, and so does the program. */
     (void)prctl(PR_SET_PDEATHSIG, SIGKILL);

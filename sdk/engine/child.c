@@ -1,5 +1,5 @@
-/* child.c -- see child.h. posix_spawn does not copy the node's page tables, as fork would. */
-#include "child.h"
+/* child.c -- see streamit/child.h. posix_spawn does not copy the node's page tables, as fork would. */
+#include "streamit/child.h"
 
 #include <dlfcn.h>
 #include <errno.h>
@@ -12,7 +12,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-void child_path(const char *program, char path[PATH_MAX])
+void sti_child_path(const char *program, char path[STI_CHILD_PATH_SIZE])
 {
     static const char here = 0; /* each plugin has its own copy of this library */
     Dl_info self = {0};
@@ -25,7 +25,7 @@ void child_path(const char *program, char path[PATH_MAX])
     /* A program that has the plugin linked in, such as a test, uses the default plugin folder. */
     const char *suffix = strrchr(file + folder_len, '.');
     bool is_plugin = suffix != NULL && strcmp(suffix, ".so") == 0;
-    (void)snprintf(path, PATH_MAX, "%.*s%s%s", folder_len, file,
+    (void)snprintf(path, STI_CHILD_PATH_SIZE, "%.*s%s%s", folder_len, file,
                    is_plugin ? "" : "../lib/streamit/", program);
 }
 
@@ -74,7 +74,7 @@ static int spawn(char *const *arguments, int fd, pid_t *pid)
     return cause;
 }
 
-int child_start(struct child *child, char *const *arguments, uint32_t timeout_ms)
+int sti_child_start(struct sti_child *child, char *const *arguments, uint32_t timeout_ms)
 {
     int ends[2];
     pid_t pid = 0;
@@ -93,11 +93,11 @@ int child_start(struct child *child, char *const *arguments, uint32_t timeout_ms
                               .tv_usec = (suseconds_t)(timeout_ms % 1000) * 1000};
     (void)setsockopt(ends[0], SOL_SOCKET, SO_SNDTIMEO, &timeout, sizeof timeout);
     (void)setsockopt(ends[0], SOL_SOCKET, SO_RCVTIMEO, &timeout, sizeof timeout);
-    *child = (struct child){.pid = pid, .fd = ends[0]};
+    *child = (struct sti_child){.pid = pid, .fd = ends[0]};
     return 0;
 }
 
-int child_send(const struct child *child, const void *data, size_t len)
+int sti_child_send(const struct sti_child *child, const void *data, size_t len)
 {
     for (size_t pos = 0; pos < len;) {
         ssize_t sent = send(child->fd, (const char *)data + pos, len - pos, MSG_NOSIGNAL);
@@ -110,7 +110,7 @@ int child_send(const struct child *child, const void *data, size_t len)
     return 0;
 }
 
-int child_receive(const struct child *child, void *data, size_t len)
+int sti_child_receive(const struct sti_child *child, void *data, size_t len)
 {
     for (size_t pos = 0; pos < len;) {
         ssize_t got = recv(child->fd, (char *)data + pos, len - pos, 0);
@@ -125,7 +125,7 @@ int child_receive(const struct child *child, void *data, size_t len)
     return 0;
 }
 
-int child_end(struct child *child)
+int sti_child_end(struct sti_child *child)
 {
     int status = 0;
 
@@ -135,11 +135,11 @@ int child_end(struct child *child)
     }
 
     (void)close(child->fd);
-    *child = (struct child){0};
+    *child = (struct sti_child){0};
     return status;
 }
 
-bool child_has_crashed(int status)
+bool sti_child_has_crashed(int status)
 {
     int number = WIFSIGNALED(status) ? WTERMSIG(status) : 0;
     return number == SIGSEGV || number == SIGABRT || number == SIGBUS || number == SIGILL ||
