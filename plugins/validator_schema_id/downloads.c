@@ -1,8 +1,9 @@
 /* downloads.c -- downloads schemas for the web console.
  *
  * The downloads have a thread of their own, so they never delay the lookups of producers. A result
- * stays for KEEP_MS, in which its client collects it; the browser is the cache. Until then it
- * counts for the limits, which thus bound the memory and the rate of requests to the registry.
+ * stays for KEEP_MS, in which its client collects it. Until then it counts for the limits, which
+ * thus bound the memory and the rate of requests to the registry. A schema is then cached for
+ * CACHE_MS, because each step of a search asks for all of its schemas again.
  */
 #include "downloads.h"
 
@@ -15,6 +16,9 @@ enum {
     DOWNLOADS_MAX = 32,
     CLIENT_DOWNLOADS_MAX = 8,
     KEEP_MS = 2000,
+    CACHE_MS = 300000,
+    CACHED_MAX = 256,
+    CACHED_BYTES_MAX = 8 << 20,
     BYTES_MAX = 1 << 20, /* of a response, and of a schema with all that it references */
     REFERENCES_MAX = 64,
     SUBJECT_MAX = 512,
@@ -27,6 +31,7 @@ struct download {
     char *topic, *client;
     uint64_t expires_us; /* 0 until it has ended */
     char *json;          /* NULL after an error */
+    size_t cached_bytes; /* 0 while it counts for the limits */
     struct sti_err err;
 };
 
@@ -285,6 +290,26 @@ static void download_free(struct download *download)
     free(download);
 }
 
+/* Free the oldest cached schemas, as far as the limits need it. @locks downloads->mu held */
+static void cache_trim(struct schema_downloads *downloads, uint64_t now_us)
+{
+    size_t count = 0, bytes = 0;
+    LIST_FOR_EACH (download, &downloads->entries, struct download, node) {
+        count += download->cached_bytes > 0;
+        bytes += download->cached_bytes;
+    }
+
+    LIST_FOR_EACH_SAFE (download, &downloads->entries, struct download, node) {
+        bool is_old = download->expires_us + CACHE_MS * UINT64_C(1000) <= now_us;
+        if (download->cached_bytes > 0 &&
+            (is_old || count > CACHED_MAX || bytes > CACHED_BYTES_MAX)) {
+            count--;
+            bytes -= download->cached_bytes;
+            download_free(download);
+        }
+    }
+}
+
 uint32_t schema_downloads_run(void *arg)
 {
     struct schema_downloads *downloads = arg;
@@ -298,10 +323,17 @@ uint32_t schema_downloads_run(void *arg)
             next = download;
             break;
         }
-        if (download->expires_us <= now_us) {
+        if (download->expires_us > now_us || download->cached_bytes > 0) {
+            continue;
+        }
+
+        if (download->json == NULL) {
             download_free(download);
+        } else {
+            download->cached_bytes = strlen(download->json);
         }
     }
+    cache_trim(downloads, now_us);
     bool is_idle = list_is_empty(&downloads->entries);
     pthread_mutex_unlock(&downloads->mu);
 
@@ -330,8 +362,8 @@ static struct download *download_of(struct schema_downloads *downloads,
         if (other->id == query->id && strcmp(other->topic, query->topic) == 0) {
             return other;
         }
-        count++;
-        client_count += strcmp(other->client, query->client) == 0;
+        count += other->cached_bytes == 0;
+        client_count += other->cached_bytes == 0 && strcmp(other->client, query->client) == 0;
     }
     if (count >= DOWNLOADS_MAX || client_count >= CLIENT_DOWNLOADS_MAX) {
         return NULL;
