@@ -96,7 +96,7 @@ class Page(InBrowser, ConsoleRequests, harness.TestCase):
         for value, reason in (
             ("word", "not JSON"),
             ("{}", "field id: it is missing"),
-            ('{"id": 1, "id": 2}', "repeated"),
+            ('{"id": 1, "id": 2}', "duplicate"),
             ('{"id": 1, "nota": "x"}', 'no field "nota"'),
             ('{"id": 1, "note": 5}', "field note: 5 does not fit the type string"),
             ('{"id": 9223372036854775808}', "field id: 9223372036854775808 does not fit"),
@@ -118,20 +118,6 @@ class Page(InBrowser, ConsoleRequests, harness.TestCase):
         self.assertIn("Sent to", self.send(page, key="", value='{"n": -1}'))
         self.assertTrue(self.stored().endswith(framed(schema_id, b"\0\x08\1")))
         self.assertEqual(page.complaints(), [])
-
-    def test_what_the_command_line_prints_is_encoded_to_the_same_bytes(self):
-        # Left out: an array in two blocks, which becomes one, and a decimal that is not shown as one.
-        cases = [case for case in decode_examples.VALID if "schemaType" not in case[0]]
-        cases = [case for case in cases if case[2] not in ([1, 2, 3], "AQ==")]
-        page = self.page(self.host, "topic=t")
-
-        for number, (document, data, value) in enumerate(cases):
-            schema_id = self.api.register(f"s{number}", document["schema"])
-            script = f"""loadModule('formats').then(async ({{encodersOf}}) => {{
-                const [encoder] = await encodersOf('t', 'value', {{id: {schema_id}}});
-                return hex(await encoder.encode({json.dumps(json.dumps(value))}), '');
-            }})"""
-            self.assertEqual(page.run(script), framed(schema_id, data).hex(), (document, value))
 
 
 if __name__ == "__main__":

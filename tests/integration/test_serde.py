@@ -216,6 +216,15 @@ class Schemas(SerdeCase):
         registry.outage = None
         self.assertEqual(self.values(filter="id = 1"), ['{"id": 1}', {"id": 1, "note": ""}])
 
+    def test_an_outside_registry_is_asked_once_for_a_schema(self):
+        registry = self.enterContext(Registry())
+        self.begin(plugins=f'validator_schema_id: {{ url = "{registry.url}"; }};')
+        ids = [registry.register("t-value", {"schema": ORDER}) for _ in range(9)]  # a client has 8 downloads at a time
+        self.store(*(order(schema_id, 1) for schema_id in ids * 100))
+
+        self.assertEqual(len(self.values()), 900)
+        self.assertEqual(registry.lookups, ids)
+
     def test_wrong_arguments(self):
         self.begin()
         self.store(b"a")

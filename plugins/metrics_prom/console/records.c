@@ -555,7 +555,7 @@ static bool wants_decoding(const struct console_query *q)
 /* An argument without effect would give the wrong records. */
 static int arguments_check(const struct console_query *q, struct sti_err *err)
 {
-    if (console_arg(q, "whole") != NULL) {
+    if (console_arg(q, "whole") != NULL || console_arg(q, "contains") != NULL) {
         return sti_err_set(
             err, STI_E_INVALID_ARGUMENT,
             "this page is older than the node: open the console of an upgraded node");

@@ -32,7 +32,7 @@ async function recentRecords(topic, closed) {
     const {records, has_schemas: hasSchemas} = await ask('records', args, closed), found = hasSchemas && await decodeRows(args, records, closed);
     return records.map(row => having(row, {decoded: (found && found.get(row[0])) || [{}, {}]}));
   }));
-  return results.flatMap(result => result.value ?? []).sort((x, y) => y[1] - x[1] || y[0] - x[0]);
+  return results.flatMap(result => result.status === 'fulfilled' ? result.value : []).sort((x, y) => y[1] - x[1] || y[0] - x[0]);
 }
 
 // An outside registry is not asked for subjects, and a subject need not be named after its topic. So records are the

@@ -188,7 +188,7 @@ export function subjectView({subject, version}, closed) {
       shown = response;
       if (isSame) return draw();
 
-      summary.replaceChildren(visible(`${typeName(type)} · ${plural(versions.length, 'version')} · compatibility ${shown.compatibility}`),
+      summary.replaceChildren(visible(`${typeName(type)} · ${plural(versions.length, 'version')} · compatibility ${shown.compatibility}${shown.guid ? ` · GUID ${shown.guid}` : ''}`),
         ...topic ? [' · topic\u00a0', link(topic, {topic})] : []);
       say(box.querySelector('h2'), `Version ${shown.version}, ID ${shown.id}`);
       list.show(versions.map(([number, id], i) => [number, [
