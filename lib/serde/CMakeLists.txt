@@ -2,11 +2,9 @@ streamit_library(serde expression_parse.c expression_match.c filter.c id.c insta
   number.c reader.c LINK lib_base streamit_batch PkgConfig::JANSSON)
 
 # The formats that need a schema. Each folder adds its own sources.
-if(NOT streamit-registry IN_LIST STREAMIT_LEFT_OUT)
-  streamit_library(serde_codecs decoding.c encoding.c schema.c LINK lib_serde)
-  add_subdirectory(avro)
-  add_subdirectory(protobuf)
-endif()
+streamit_library(serde_codecs decoding.c encoding.c schema.c LINK lib_serde)
+add_subdirectory(avro)
+add_subdirectory(protobuf)
 
 streamit_unit_test(test_expression tests/test_expression.c LINK lib_serde)
 target_compile_definitions(test_expression PRIVATE EXAMPLES="${PROJECT_SOURCE_DIR}/tests/lib/filter_examples.txt")

@@ -107,8 +107,11 @@ void decoding_put_real(struct decoding *dec, uint64_t bits, bool is_float)
         return;
     }
 
-    char text[NUMBER_TEXT_MAX];
-    decoding_put_bytes(dec, text, number_write_real(text, value, is_float));
+    uint8_t *to = json_reserve(dec->out, NUMBER_TEXT_MAX);
+    if (to != NULL) {
+        dec->out->len += number_write_real((char *)to, value, is_float);
+    }
+    written_check(dec);
 }
 
 void decoding_put_string(struct decoding *dec, const void *text, size_t len)

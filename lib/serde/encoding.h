@@ -15,21 +15,11 @@ struct encoding_path {
 
 /* Set an error that names the current field. @return STI_E_INVALID_ARGUMENT */
 STI_PRINTF(2, 3) int encoding_refuse(const struct encoding_path *path, const char *format, ...);
-/* Like encoding_refuse, for a value that does not fit the type `expected`. */
-int encoding_mismatch(const struct encoding_path *path, const json_t *value, const char *expected,
-                      bool is_base64);
-
-/* The text of a string. It is empty for other values, and if it has a zero byte. */
-const char *encoding_text(const json_t *value);
 
 static inline uint64_t encoding_zigzag(int64_t value)
 {
     return (uint64_t)value << 1 ^ (value < 0 ? UINT64_MAX : 0);
 }
-
-/* Append a number, "NaN", "Infinity" or "-Infinity" in IEEE 754, little-endian.
- * @return false, with nothing written, if the value does not fit */
-bool encoding_put_real(struct buffer *out, bool is_float, const json_t *value);
 
 /* Like encoding_refuse, for a value that does not fit the type `expected`. */
 int encoding_misfit(const struct encoding_path *path, const struct jnode *value,

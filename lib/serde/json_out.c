@@ -45,20 +45,20 @@ bool json_put_string(struct buffer *out, const void *text, size_t len)
 
     json_put(out, "\"");
     while (at < end) {
-        /* Eight bytes are copied before they are checked, and may reach past the piece. */
+        /* A whole step is copied before it is checked, and may reach past the piece. */
         size_t piece = MIN((size_t)(end - at), (size_t)PIECE_BYTES);
-        uint8_t *to = json_reserve(out, (piece + 8) * ESCAPE_LEN_MAX);
+        uint8_t *to = json_reserve(out, (piece + JSON_STEP) * ESCAPE_LEN_MAX);
         if (to == NULL) {
             return true;
         }
 
         for (const uint8_t *stop = at + piece; at < stop;) {
-            if (end - at >= 8) {
+            if (end - at >= JSON_STEP) {
                 size_t count = json_plain_count(at);
-                memcpy(to, at, 8);
+                memcpy(to, at, JSON_STEP);
                 at += count;
                 to += count;
-                if (count == 8) {
+                if (count == JSON_STEP) {
                     continue;
                 }
             } else if (json_is_plain(*at)) {

@@ -5,6 +5,10 @@
 #include <endian.h>
 #include <string.h>
 
+#ifdef __SSE2__
+#include <emmintrin.h>
+#endif
+
 #include "lib/base/buffer.h"
 
 /* Make room for `len` more bytes, which is not 0, without adding them.
@@ -46,11 +50,27 @@ void json_put_compact(struct buffer *out, const char *text, size_t len);
 /* True for the ASCII characters that a string has without an escape. */
 static inline bool json_is_plain(uint8_t byte)
 {
-    return byte >= ' ' && byte < 0x80 && byte != '"' && byte != '\\';
+    return (int8_t)byte >= ' ' && byte != '"' && byte != '\\';
 }
 
-/* Count how many of 8 bytes are plain, from the first on. A subtraction sets the high bit of a byte
- * that is too small. Its borrow can only disturb later bytes. */
+#ifdef __SSE2__
+enum { JSON_STEP = 16 };
+
+/* Count how many of JSON_STEP bytes are plain, from the first on. Bytes from 0x80 are negative. */
+static inline size_t json_plain_count(const uint8_t *at)
+{
+    __m128i bytes = _mm_loadu_si128((const void *)at);
+    __m128i others = _mm_cmplt_epi8(bytes, _mm_set1_epi8(' '));
+
+    others = _mm_or_si128(others, _mm_cmpeq_epi8(bytes, _mm_set1_epi8('"')));
+    others = _mm_or_si128(others, _mm_cmpeq_epi8(bytes, _mm_set1_epi8('\\')));
+    return (size_t)__builtin_ctz((unsigned)_mm_movemask_epi8(others) | 1u << JSON_STEP);
+}
+#else
+enum { JSON_STEP = 8 };
+
+/* The same in one word. A subtraction sets the high bit of a byte that is too small. Its borrow can
+ * only disturb later bytes. */
 static inline size_t json_plain_count(const uint8_t *at)
 {
     const uint64_t ones = UINT64_C(0x0101010101010101);
@@ -63,13 +83,14 @@ static inline size_t json_plain_count(const uint8_t *at)
     others &= ones * 0x80;
     return others == 0 ? 8 : (size_t)__builtin_ctzll(others) / 8;
 }
+#endif
 
 /* @return the first byte that is not plain, or `end` */
 static inline const uint8_t *json_plain_pass(const uint8_t *at, const uint8_t *end)
 {
-    for (; end - at >= 8; at += 8) {
+    for (; end - at >= JSON_STEP; at += JSON_STEP) {
         size_t count = json_plain_count(at);
-        if (count < 8) {
+        if (count < JSON_STEP) {
             return at + count;
         }
     }

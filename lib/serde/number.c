@@ -2,6 +2,7 @@
  * integers here, with the same results. */
 #include "number.h"
 
+#include <endian.h>
 #include <float.h>
 #include <math.h>
 #include <stdio.h>
@@ -183,63 +184,98 @@ bool number_to_real(const struct number *number, bool is_float, double *out)
 
 /* ---- writing --------------------------------------------------------------------------------- */
 
+enum { EIGHT_DIGITS = 100000000 };
+
+static const uint64_t units[] = {1,
+                                 10,
+                                 100,
+                                 1000,
+                                 10000,
+                                 100000,
+                                 1000000,
+                                 10000000,
+                                 100000000,
+                                 1000000000,
+                                 10000000000,
+                                 100000000000,
+                                 1000000000000,
+                                 10000000000000,
+                                 100000000000000,
+                                 1000000000000000,
+                                 10000000000000000,
+                                 100000000000000000,
+                                 1000000000000000000,
+                                 UINT64_C(10000000000000000000)};
+
+static size_t digits_count(uint64_t value)
+{
+    size_t count = (size_t)(64 - __builtin_clzll(value | 1)) * 1233 >> 12; /* times log10(2) */
+    return count + ((value | 1) >= units[count]);
+}
+
+/* Write the last `count` of 8 digits. The value is split into halves three times, and each step
+ * divides all lanes of one word at once: by 10,000, by 100 and by 10. */
+static inline void eight_write(char *out, uint64_t value, size_t count)
+{
+    uint64_t lanes = value / 10000 | value % 10000 << 32;
+    uint64_t high = (lanes * 10486 >> 20) & UINT64_C(0x0000007f0000007f);
+
+    lanes = high | (lanes - high * 100) << 16;
+    high = (lanes * 103 >> 10) & UINT64_C(0x000f000f000f000f);
+    lanes = high | (lanes - high * 10) << 8;
+
+    uint64_t text = htole64((lanes | UINT64_C(0x3030303030303030)) >> 8 * (8 - count));
+    memcpy(out, &text, sizeof text);
+}
+
+/* Write a value as `count` digits, from 1 to 24, with zeros before it. @return their end */
+static inline char *digits_write(char *out, uint64_t value, size_t count)
+{
+    char *end = out + count;
+
+    if (count > 16) {
+        eight_write(out, value / EIGHT_DIGITS / EIGHT_DIGITS, count - 16);
+        value %= (uint64_t)EIGHT_DIGITS * EIGHT_DIGITS;
+        count = 16;
+    }
+    if (count > 8) {
+        eight_write(end - count, value / EIGHT_DIGITS, count - 8);
+        value %= EIGHT_DIGITS;
+        count = 8;
+    }
+    eight_write(end - count, value, count);
+    return end;
+}
+
 size_t number_write_uint64(char out[NUMBER_TEXT_MAX], uint64_t value)
 {
-    enum { DIGITS_MAX = 20 };
-    char text[2 * DIGITS_MAX] = "", *at = text + DIGITS_MAX;
-
-    for (; value >= 100; value /= 100) {
-        unsigned pair = (unsigned)(value % 100);
-        *--at = (char)('0' + pair % 10);
-        *--at = (char)('0' + pair / 10);
-    }
-    *--at = (char)('0' + value % 10);
-    if (value >= 10) {
-        *--at = (char)('0' + value / 10);
-    }
-
-    memcpy(out, at, DIGITS_MAX); /* a constant length needs no call */
-    return (size_t)(text + DIGITS_MAX - at);
+    return (size_t)(digits_write(out, value, digits_count(value)) - out);
 }
 
 size_t number_write_int64(char out[NUMBER_TEXT_MAX], int64_t value)
 {
-    if (value >= 0) {
-        return number_write_uint64(out, (uint64_t)value);
-    }
+    uint64_t size = value < 0 ? 0 - (uint64_t)value : (uint64_t)value;
 
-    char text[NUMBER_TEXT_MAX];
-    size_t len = number_write_uint64(text, 0 - (uint64_t)value);
     out[0] = '-';
-    memcpy(out + 1, text, len);
-    return len + 1;
+    return (size_t)(digits_write(out + (value < 0), size, digits_count(size)) - out);
 }
 
-/* Write `digits` divided by 10 to the power of `scale`, without zeros at the end of the fraction. */
-static size_t fixed_write(char *out, bool is_negative, uint64_t digits, size_t scale)
+/* Write a point and a fraction of `count` digits, without the zeros at its end. @return its end */
+static char *fraction_write(char *out, uint64_t fraction, size_t count)
 {
-    for (; scale >= 4 && digits % 10000 == 0; scale -= 4) {
-        digits /= 10000;
-    }
-    for (; scale > 0 && digits % 10 == 0; scale--) {
-        digits /= 10;
+    if (fraction == 0) {
+        return out;
     }
 
-    char text[NUMBER_TEXT_MAX], *at = out;
-    size_t len = number_write_uint64(text, digits);
-    if (is_negative) {
-        *at++ = '-';
+    for (; fraction % EIGHT_DIGITS == 0; count -= 8) {
+        fraction /= EIGHT_DIGITS;
     }
-    if (len <= scale) {
-        *at++ = '0';
+    *out = '.';
+    out = digits_write(out + 1, fraction, count);
+    while (out[-1] == '0') {
+        out--;
     }
-    for (size_t place = len > scale ? len : scale; place > 0; place--) {
-        if (place == scale) {
-            *at++ = '.';
-        }
-        *at++ = (char)(place > len ? '0' : text[len - place]);
-    }
-    return (size_t)(at - out);
+    return out;
 }
 
 /* Write a value for which %g uses no exponent. It is mantissa / 2^shift, so 128 bits hold its product
@@ -258,21 +294,21 @@ static size_t usual_real_write(char *out, double value, bool is_float)
     uint64_t mantissa = ((raw & ((UINT64_C(1) << 52) - 1)) | UINT64_C(1) << 52) >> (53 - bits);
     int shift = 1022 + bits - (int)(raw >> 52);
 
-    int whole = size < 1 ? -(size < 0.1) - (size < 0.01) : 1; /* the digits before the point */
-    while (whole > 0 && size >= powers[whole]) {
-        whole++;
-    }
+    uint64_t one = UINT64_C(1) << shift, whole = mantissa >> shift;
+    int before = whole > 0 ? (int)digits_count(whole) : -(size < 0.1) - (size < 0.01);
 
-    /* Every power of two in this range is exact at the first try, so it does not matter that its
-     * lower neighbour is nearer. */
-    for (int scale = least - whole; scale <= 19; scale++) {
-        uint64_t unit = (uint64_t)powers[scale];
-        wide exact = (wide)mantissa * unit, one = (wide)1 << shift, rest = exact & (one - 1);
-        uint64_t digits = (uint64_t)(exact >> shift);
-        bool is_up = rest > one / 2 || (rest == one / 2 && digits % 2 == 1);
+    /* Take the first number of digits whose error is below half the distance to the neighbours. Each
+     * power of two in this range is exact at once, so its nearer lower neighbour does not matter.
+     * Nor can the fraction be rounded up to 1, because that is another value of the type. */
+    for (int count = least - before; count <= 19; count++) {
+        wide exact = (wide)(mantissa & (one - 1)) * units[count];
+        uint64_t fraction = (uint64_t)(exact >> (shift & 63)), rest = (uint64_t)exact & (one - 1);
+        bool is_up = rest + (fraction & 1) > one / 2;
 
-        if (2 * (is_up ? one - rest : rest) < unit) {
-            return fixed_write(out, value < 0, digits + is_up, (size_t)scale);
+        if (2 * (is_up ? one - rest : rest) < units[count]) {
+            out[0] = '-';
+            char *at = digits_write(out + (value < 0), whole, digits_count(whole));
+            return (size_t)(fraction_write(at, fraction + is_up, (size_t)count) - out);
         }
     }
     return 0;

@@ -10,7 +10,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-enum { NUMBER_TEXT_MAX = 32 }; /* bytes that the number_write functions need */
+enum { NUMBER_TEXT_MAX = 32 }; /* bytes that the number_write functions may change */
 
 /* Its value is the integer of its significant digits, times 10 to the power of `exponent`. */
 struct number {
