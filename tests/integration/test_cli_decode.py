@@ -322,6 +322,12 @@ class Decode(harness.TestCase):
             doubling = record(f"T{i + 1}", a=doubling, b=f"T{i}")
             doubling["fields"] = [field | {"default": {}} for field in doubling["fields"]]
 
+        # The default is tried with both branches at each level, and fits none at the last.
+        guessing, nested = [record("A", a=["A", record("B", a=["A", "B"])])], 1
+        for _ in range(60):
+            nested = {"a": nested}
+        guessing = record("R") | {"fields": [{"name": "a", "type": guessing, "default": nested}]}
+
         for document, text, reason in (
             (avro(EVENT), "{}", "field of: it is missing"),
             (avro(EVENT), '{"of":null,"off":1}', 'a.Event has no field "off"'),
@@ -343,6 +349,8 @@ class Decode(harness.TestCase):
             (avro(logical("long", "timestamp-millis")), '"2026-02-01T00:00:00"', "type timestamp-millis"),
             (avro(LIST), '{"next":' * 300 + "null" + "}" * 300, "exceeds"),
             (avro(doubling), "{}", "exceeds"),
+            (avro(guessing), "{}", "exceeds"),
+            (avro(LONGS | {"items": logical("bytes", "decimal")}), str(["1e1200"] * 3000).replace("'", ""), "exceeds"),
             (avro("string"), "word", "not JSON"),
             (PROTOBUF, "{}", "sends no Protobuf descriptor"),
         ):

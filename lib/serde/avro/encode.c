@@ -20,6 +20,7 @@ enum {
     STEPS_MAX = 8 << 20,
     ENCODED_BYTES_MAX = 8 << 20,
     BYTES_PER_STEP = 16,
+    REFUSAL_STEPS = 256, /* for the text of an error */
     FIELDS_ON_STACK = 24,
     NAME_SHOWN_MAX = 40
 };
@@ -204,7 +205,7 @@ static bool bytes_encode(struct encoding *enc, const struct avro_type *type,
     }
 
     bool fits = enc->in_default ? latin1_write(enc->out, value)
-                                : logical_write_bytes(enc->out, type, value);
+                                : logical_write_bytes(enc->out, type, value, &enc->steps);
     if (type->kind == AVRO_FIXED) {
         return fits && enc->out->len - start == type->count;
     }
@@ -252,7 +253,8 @@ static bool scalar_encode(struct encoding *enc, const struct avro_type *type,
     case AVRO_ENUM:
         return enum_encode(enc->out, type, value);
     default:
-        return type->logical == AVRO_VARIABLE_DECIMAL && logical_write_variable(enc->out, value);
+        return type->logical == AVRO_VARIABLE_DECIMAL &&
+               logical_write_variable(enc->out, value, &enc->steps);
     }
 }
 
@@ -439,14 +441,15 @@ static int default_branch_encode(struct encoding *enc, const struct avro_type *t
     int rc = STI_E_INVALID_ARGUMENT;
 
     for (size_t i = 0; i < type->count && rc == STI_E_INVALID_ARGUMENT; i++) {
-        if (is_container_for(type->branches[i], value)) {
-            enc->steps += (enc->out->len - start) / BYTES_PER_STEP;
+        if (is_container_for(type->branches[i], value) && enc->steps <= STEPS_MAX) {
+            enc->steps +=
+                REFUSAL_STEPS + type->branches[i]->count + (enc->out->len - start) / BYTES_PER_STEP;
             enc->out->len = start;
             long_write(enc->out, (int64_t)i);
             rc = value_encode(enc, type->branches[i], value);
         }
     }
-    return rc;
+    return enc->steps <= STEPS_MAX ? rc : limit_refuse(enc);
 }
 
 static int union_encode(struct encoding *enc, const struct avro_type *type,

@@ -45,11 +45,11 @@ void logical_put_bytes(struct decoding *dec, const struct avro_type *type, const
 bool logical_decode_variable(struct decoding *dec);
 
 /* These are the reverse. They return false if the value does not fit, and may have written a part
- * of it. logical_write_bytes writes no length. */
+ * of it. logical_write_bytes writes no length. A long decimal adds its cost to `*steps`. */
 bool logical_parse_time(const struct avro_type *type, const struct jnode *string, int64_t *out);
 bool logical_write_bytes(struct buffer *out, const struct avro_type *type,
-                         const struct jnode *value);
-bool logical_write_variable(struct buffer *out, const struct jnode *value);
+                         const struct jnode *value, size_t *steps);
+bool logical_write_variable(struct buffer *out, const struct jnode *value, size_t *steps);
 bool logical_parse_uuid(const struct jnode *string, uint8_t out[16]);
 
 /* Describe the values of a logical type, for an error message. */

@@ -2,6 +2,7 @@
 #include <ctype.h>
 #include <endian.h>
 #include <stdio.h>
+#include <sys/param.h>
 
 #include "internal.h"
 #include "lib/serde/calendar.h"
@@ -121,8 +122,18 @@ static bool decimal_of(const struct jnode *value, struct decimal *out)
            decimal_parse(value->text, value->len, out);
 }
 
+/* Like decimal_bytes, which takes quadratic time for a text as short as 1e999. */
+static size_t counted_bytes(const struct decimal *decimal, uint8_t out[DECIMAL_BYTES_MAX],
+                            size_t *steps)
+{
+    size_t digits = MIN(decimal->precision, 3 * (size_t)DECIMAL_BYTES_MAX);
+
+    *steps += digits * digits / 256;
+    return decimal_bytes(decimal, out);
+}
+
 static bool decimal_write(struct buffer *out, const struct avro_type *type,
-                          const struct jnode *value)
+                          const struct jnode *value, size_t *steps)
 {
     struct decimal decimal;
     if (!decimal_of(value, &decimal) || !decimal_rescale(&decimal, type->scale) ||
@@ -131,7 +142,7 @@ static bool decimal_write(struct buffer *out, const struct avro_type *type,
     }
 
     uint8_t bytes[DECIMAL_BYTES_MAX];
-    size_t len = decimal_bytes(&decimal, bytes);
+    size_t len = counted_bytes(&decimal, bytes, steps);
     size_t padding = type->kind == AVRO_FIXED && type->count > len ? type->count - len : 0;
     uint8_t *sign = len > 0 && padding > 0 ? buffer_extend(out, padding) : NULL;
     if (sign != NULL) {
@@ -142,11 +153,12 @@ static bool decimal_write(struct buffer *out, const struct avro_type *type,
 }
 
 /* Write a decimal with the scale that its text has. */
-static bool scaled_write(struct buffer *out, const struct jnode *value, bool is_scale_first)
+static bool scaled_write(struct buffer *out, const struct jnode *value, bool is_scale_first,
+                         size_t *steps)
 {
     struct decimal decimal;
     uint8_t bytes[DECIMAL_BYTES_MAX];
-    size_t len = decimal_of(value, &decimal) ? decimal_bytes(&decimal, bytes) : 0;
+    size_t len = decimal_of(value, &decimal) ? counted_bytes(&decimal, bytes, steps) : 0;
     if (len == 0) {
         return false;
     }
@@ -161,9 +173,9 @@ static bool scaled_write(struct buffer *out, const struct jnode *value, bool is_
     return true;
 }
 
-bool logical_write_variable(struct buffer *out, const struct jnode *value)
+bool logical_write_variable(struct buffer *out, const struct jnode *value, size_t *steps)
 {
-    return scaled_write(out, value, true);
+    return scaled_write(out, value, true, steps);
 }
 
 /* ---- UUIDs and durations -------------------------------------------------------------------- */
@@ -274,15 +286,15 @@ static bool base64_write(struct buffer *out, const struct jnode *string)
 }
 
 bool logical_write_bytes(struct buffer *out, const struct avro_type *type,
-                         const struct jnode *value)
+                         const struct jnode *value, size_t *steps)
 {
     uint8_t uuid[UUID_BYTES];
 
     if (type->logical == AVRO_DECIMAL) {
-        return decimal_write(out, type, value);
+        return decimal_write(out, type, value, steps);
     }
     if (type->logical == AVRO_BIG_DECIMAL) {
-        return scaled_write(out, value, false);
+        return scaled_write(out, value, false, steps);
     }
     if (type->logical == AVRO_DURATION && value->kind == JNODE_OBJECT) {
         return duration_write(out, value);
