@@ -26,16 +26,6 @@ static void schema_free(struct serde_schema *schema)
     free(schema);
 }
 
-/* The encoders take Jansson's values. */
-static json_t *jansson_of(const struct jnode *value)
-{
-    struct buffer text = {0};
-    jnode_put(&text, value);
-    json_t *json = json_loadb((char *)text.data, text.len, JSON_DECODE_ANY | JSON_ALLOW_NUL, NULL);
-    free(text.data);
-    return json != NULL ? json : json_stringn(value->text, value->len);
-}
-
 /* ---- Avro ------------------------------------------------------------------------------------ */
 
 static const char *avro_decode(const struct serde_schema *schema, const uint8_t *data, size_t len,
@@ -74,10 +64,7 @@ static const char *protobuf_decode(const struct serde_schema *schema, const uint
 static int protobuf_encode(const struct serde_schema *schema, const char *message,
                            const struct jnode *value, struct buffer *out, struct sti_err *err)
 {
-    json_t *json = jansson_of(value);
-    int rc = encode_protobuf(parsed_of(schema)->protobuf, message, json, out, err);
-    json_decref(json);
-    return rc;
+    return encode_protobuf(parsed_of(schema)->protobuf, message, value, out, err);
 }
 
 /* ---- JSON Schema ----------------------------------------------------------------------------- */
