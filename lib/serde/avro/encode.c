@@ -271,7 +271,7 @@ static int child_encode(struct encoding *enc, const struct avro_type *type, cons
     enc->path.names[enc->path.depth++] = name;
     int rc = value != NULL ? value_encode(enc, type, value)
                            : encoding_refuse(&enc->path, "it is missing, and has no default");
-    enc->path.depth--;
+    enc->path.names[--enc->path.depth] = NULL;
     return rc;
 }
 
