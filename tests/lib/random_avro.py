@@ -31,6 +31,15 @@ def binary(data):
     return Sample(base64.b64encode(data).decode(), data, data)
 
 
+class Single(float):
+    """A float, which equals each number that is read as the same 32 bits."""
+
+    __hash__ = None
+
+    def __eq__(self, other):
+        return struct.pack("f", self) == struct.pack("f", other)
+
+
 class Generator:
     def __init__(self, rng):
         self.rng, self.count, self.named = rng, 0, []
@@ -49,8 +58,7 @@ class Generator:
 
     def float(self):
         value = self.real("f")
-        texts = (float(f"{value:.{digits}g}") for digits in range(6, 10))
-        return Sample(next(one for one in texts if struct.pack("f", one) == struct.pack("f", value)), value, value)
+        return Sample(Single(value), value, value)
 
     def primitive(self):
         makers = {
