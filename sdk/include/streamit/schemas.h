@@ -8,6 +8,7 @@
 #define STREAMIT_SCHEMAS_H
 
 #include "streamit/plugin.h"
+#include "streamit/schema_id.h"
 
 #ifdef __cplusplus
 extern "C" {
@@ -42,6 +43,21 @@ struct sti_schema_query {
     const uint8_t *guid; /* 16 bytes that name the schema in place of `id`; or NULL */
 };
 
+/* The schema that a query names. */
+static inline struct sti_schema_id sti_schema_query_id(const struct sti_schema_query *query)
+{
+    struct sti_schema_id id;
+
+    memset(&id, 0, sizeof id);
+    id.has_guid = STI_HAS(query, guid);
+    if (id.has_guid) {
+        memcpy(id.guid, query->guid, STI_GUID_LEN);
+    } else {
+        id.number = query->id;
+    }
+    return id;
+}
+
 /* All pointers are borrowed until `browse` returns. Deleted versions are left out. */
 struct sti_subject_query {
     uint32_t struct_size;
@@ -55,8 +71,8 @@ struct sti_subject_query {
     /* Like that of struct sti_schema_query. A list has the latest version of each subject:
      *
      *     {"subjects": [[NAME, TYPE, VERSIONS, ID], ...], "more": BOOL}
-     *     {"type", "version", "id", "schema", "compatibility", "references": [[NAME, SUBJECT,
-     *      VERSION], ...], "versions": [[VERSION, ID], ...]}            the newest version first */
+     *     {"type", "version", "id", "guid", "schema", "compatibility", "references": [[NAME,
+     *      SUBJECT, VERSION], ...], "versions": [[VERSION, ID], ...]}   the newest version first */
     void (*visit)(void *arg, const char *json);
     void *arg;
 };
