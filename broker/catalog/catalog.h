@@ -44,6 +44,7 @@ enum {
     CATALOG_LEVEL_CLAIMS = 8,  /* the deletion of a claimed topic is refused when it is applied */
     CATALOG_LEVEL_LOGOUTS = 8, /* revoked tokens */
     CATALOG_LEVEL_FAILED_RECORDS = 8, /* a queue keeps the records that it has given up */
+    CATALOG_LEVEL_SUBJECT_RULES = 8,  /* the topic of a rule may have a slash or a colon */
     CATALOG_LEVEL = 8                 /* the highest level that this release supports */
 };
 

@@ -145,7 +145,8 @@ static int name_check(const struct sti_acl *rule, struct sti_err *err)
                            "describe or all can be \"" STI_ACL_FULL "\"");
     }
 
-    if (rule->resource == STI_RESOURCE_TOPIC) {
+    /* A subject of the schema registry has the rules of a topic, and may be a path or a URI. */
+    if (rule->resource == STI_RESOURCE_TOPIC && strpbrk(name, "/:") == NULL) {
         len = strspn(name, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-");
     } else {
         while ((uint8_t)name[len] >= ' ' && name[len] != 127 && name[len] != '*') {
