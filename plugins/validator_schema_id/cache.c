@@ -37,18 +37,18 @@ static struct schema_lru *lru_of(struct schema_cache *cache, const struct schema
 }
 
 static struct schema_entry *entry_find(const struct schema_cache *cache, const char *subject,
-                                       uint32_t id, uint64_t hash)
+                                       struct sti_schema_id id, uint64_t hash)
 {
     HASH_FOR_BUCKET (entry, &cache->table, hash, struct schema_entry, by_key) {
-        if (entry->id == id && strcmp(entry->subject, subject) == 0) {
+        if (sti_schema_id_equal(&entry->id, &id) && strcmp(entry->subject, subject) == 0) {
             return entry;
         }
     }
     return NULL;
 }
 
-static struct schema_entry *entry_add(struct schema_cache *cache, const char *subject, uint32_t id,
-                                      uint64_t hash)
+static struct schema_entry *entry_add(struct schema_cache *cache, const char *subject,
+                                      struct sti_schema_id id, uint64_t hash)
 {
     size_t size = strlen(subject) + 1;
     struct schema_entry *entry = xcalloc(1, sizeof *entry + size);
@@ -99,9 +99,10 @@ static struct schema_client *client_of(struct schema_cache *cache, const char *n
 
 enum schema_result schema_cache_check(struct schema_cache *cache,
                                       const struct sti_validation *batch, const char *subject,
-                                      uint32_t id, uint64_t now_us, bool *queued)
+                                      struct sti_schema_id id, uint64_t now_us, bool *queued)
 {
-    uint64_t hash = siphash_slot(id, subject, strlen(subject));
+    uint64_t hash = siphash_slot(id.has_guid ? siphash_slot(0, id.guid, sizeof id.guid) : id.number,
+                                 subject, strlen(subject));
     enum schema_result result = SCHEMA_WAITS;
 
     pthread_mutex_lock(&cache->mu);

@@ -23,7 +23,7 @@ enum {
 
 struct download {
     struct list_node node;
-    uint32_t id; /* constant, like the two names */
+    struct sti_schema_id id; /* constant, like the two names */
     char *topic, *client;
     uint64_t expires_us; /* 0 until it has ended */
     char *json;          /* NULL after an error */
@@ -48,6 +48,27 @@ int schema_registry_get(struct https_worker *worker, const struct schema_conf *c
                                           .accepts_404 = true};
     int rc = https_get(worker, &request, body, err);
     free(url);
+    return rc;
+}
+
+int schema_ids_get(struct https_worker *worker, const struct schema_conf *conf,
+                   const struct sti_schema_id *id, struct schema_ids *ids, struct sti_err *err)
+{
+    char path[64], guid[STI_GUID_TEXT_SIZE];
+    struct buffer body;
+
+    *ids = (struct schema_ids){.numbers = {id->number}, .count = !id->has_guid};
+    if (!id->has_guid) {
+        return STI_OK;
+    }
+
+    (void)snprintf(path, sizeof path, "schemas/guids/%s/ids", sti_guid_format(id->guid, guid));
+    int rc = schema_registry_get(worker, conf, path, &body, err);
+    if (rc == STI_OK && !schema_ids_parse(body.data, body.len, ids)) {
+        rc = sti_err_set(err, STI_E_UNAVAILABLE,
+                         "the response has another format: check the option url");
+    }
+    free(body.data);
     return rc;
 }
 
@@ -123,6 +144,31 @@ static int subject_check(struct transfer *transfer, uint32_t id, const char *top
                            "the schema is not registered under a subject of this topic");
     }
     return STI_OK;
+}
+
+/* Set transfer->id to the first id of the download that its topic may use. */
+static int id_choose(struct transfer *transfer, const struct download *download)
+{
+    struct schema_downloads *downloads = transfer->downloads;
+    struct schema_ids ids;
+
+    int rc =
+        schema_ids_get(&downloads->worker, downloads->conf, &download->id, &ids, transfer->err);
+    if (rc != STI_OK) {
+        return sti_err_wrap(transfer->err, rc, "a request to the schema registry has failed");
+    }
+    if (ids.count == 0) {
+        return sti_err_set(transfer->err, STI_E_NOT_FOUND,
+                           "the registry does not have this schema");
+    }
+
+    rc = STI_E_PERMISSION_DENIED;
+    for (size_t i = 0; i < ids.count && rc == STI_E_PERMISSION_DENIED; i++) {
+        transfer->id = ids.numbers[i];
+        rc = download->topic[0] == '\0' ? STI_OK
+                                        : subject_check(transfer, transfer->id, download->topic);
+    }
+    return rc;
 }
 
 /* Whoever registers a schema chooses the subjects of its references, so they are untrusted. */
@@ -238,19 +284,17 @@ static int schema_add(struct transfer *transfer, const json_t *response)
 static char *download_run(struct schema_downloads *downloads, const struct download *download,
                           struct sti_err *err)
 {
-    struct transfer transfer = {
-        .downloads = downloads,
-        .deadline_us = sti_now_us(downloads->host) + (uint64_t)downloads->conf->timeout_ms * 1000u,
-        .id = download->id,
-        .type = "AVRO",
-        .paths = xcheck(json_pack("[o]", json_sprintf("schemas/ids/%u", download->id))),
-        .schemas = xcheck(json_array()),
-        .err = err};
+    struct transfer transfer = {.downloads = downloads,
+                                .deadline_us = sti_now_us(downloads->host) +
+                                               (uint64_t)downloads->conf->timeout_ms * 1000u,
+                                .type = "AVRO",
+                                .paths = xcheck(json_array()),
+                                .schemas = xcheck(json_array()),
+                                .err = err};
 
-    int rc = STI_OK;
-    if (download->topic[0] != '\0') {
-        rc = subject_check(&transfer, download->id, download->topic);
-    }
+    int rc = id_choose(&transfer, download);
+    (void)json_array_append_new(transfer.paths,
+                                xcheck(json_sprintf("schemas/ids/%u", transfer.id)));
 
     /* The list grows while references are found. */
     for (size_t i = 0; rc == STI_OK && i < json_array_size(transfer.paths); i++) {
@@ -325,9 +369,10 @@ uint32_t schema_downloads_run(void *arg)
 static struct download *download_of(struct schema_downloads *downloads,
                                     const struct sti_schema_query *query)
 {
+    const struct sti_schema_id id = sti_schema_query_id(query);
     size_t count = 0, client_count = 0;
     LIST_FOR_EACH (other, &downloads->entries, struct download, node) {
-        if (other->id == query->id && strcmp(other->topic, query->topic) == 0) {
+        if (sti_schema_id_equal(&other->id, &id) && strcmp(other->topic, query->topic) == 0) {
             return other;
         }
         count++;
@@ -338,7 +383,7 @@ static struct download *download_of(struct schema_downloads *downloads,
     }
 
     struct download *download = xcalloc(1, sizeof *download);
-    download->id = query->id;
+    download->id = id;
     download->topic = xstrdup(query->topic);
     download->client = xstrdup(query->client);
     list_push_back(&downloads->entries, &download->node);

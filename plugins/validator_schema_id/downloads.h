@@ -19,6 +19,10 @@ struct schema_downloads {
 int schema_registry_get(struct https_worker *worker, const struct schema_conf *conf,
                         const char *path, struct buffer *body, struct sti_err *err);
 
+/* Find the ids that a record's id or GUID stands for. It returns like schema_registry_get. */
+int schema_ids_get(struct https_worker *worker, const struct schema_conf *conf,
+                   const struct sti_schema_id *id, struct schema_ids *ids, struct sti_err *err);
+
 /* Initialize downloads that are all zero. The caller starts and stops their worker, which must run
  * schema_downloads_run with them. */
 void schema_downloads_init(struct schema_downloads *downloads, const struct sti_host *host,

@@ -61,3 +61,29 @@ enum schema_result schema_response_parse(const void *body, size_t len, const cha
     json_decref(response);
     return result;
 }
+
+bool schema_ids_parse(const void *body, size_t len, struct schema_ids *ids)
+{
+    json_t *response = json_loadb(body, len, 0, NULL);
+    json_int_t code = json_integer_value(json_object_get(response, "error_code"));
+
+    /* Registries report an unknown path with the code 404, or with "detail". */
+    bool is_valid = json_is_array(response) || code == SCHEMA_NOT_FOUND || code == 404 ||
+                    json_object_get(response, "detail") != NULL;
+
+    ids->count = 0;
+    for (size_t i = 0; i < json_array_size(response) && ids->count < SCHEMA_GUID_IDS_MAX; i++) {
+        const json_t *row = json_array_get(response, i), *id = json_object_get(row, "id");
+        const char *context = json_string_value(json_object_get(row, "context"));
+        json_int_t number = json_integer_value(id);
+
+        /* The ids of another context mean other schemas here. */
+        is_valid &= json_is_integer(id) && number >= 0 && number <= INT32_MAX;
+        if (is_valid && (context == NULL || strcmp(context, ".") == 0)) {
+            ids->numbers[ids->count++] = (uint32_t)number;
+        }
+    }
+
+    json_decref(response);
+    return is_valid;
+}

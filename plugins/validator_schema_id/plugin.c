@@ -1,8 +1,6 @@
 /* plugin.c -- validator_schema_id: the check of a batch, the requests to the registry, the
  * lifecycle.
  *
- *     byte 0: zero     bytes 1-4: the schema id, big-endian     then the payload, which is not read
- *
  * `check` only reads the cache and adds to its queue. The worker thread empties that queue.
  */
 #include <errno.h>
@@ -10,14 +8,12 @@
 #include <unistd.h>
 
 #include "downloads.h"
-#include "lib/base/encoding.h"
 #include "lib/base/xalloc.h"
 #include "lib/https/https.h"
 #include "schema_id.h"
 #include "streamit/option_row.h"
 
 enum {
-    PREFIX_LEN = 5,
     URL_MAX = 1024,
     SUBJECT_SIZE = 256, /* a topic name has at most 249 characters */
     WAIT_MS = 1,        /* the broker makes the pauses of a request longer each time */
@@ -41,15 +37,16 @@ struct validator {
 /* The keys or the values of one batch. */
 struct field {
     const char *name;
-    int64_t last_id; /* of the previous record, or -1 */
-    bool waits;      /* for the lookup of some id */
+    bool is_key;
+    struct sti_schema_id last_id; /* of the previous record, or the number UINT32_MAX */
+    bool waits;                   /* for the lookup of some id */
 };
 
 /* An id that waits is STI_OK, so that the lookups of a batch are queued together. */
 static int id_check(struct validator *v, struct sti_validation *batch, struct field *field,
-                    uint32_t id, struct sti_err *err)
+                    struct sti_schema_id id, struct sti_err *err)
 {
-    char subject[SUBJECT_SIZE];
+    char subject[SUBJECT_SIZE], name[STI_GUID_TEXT_SIZE];
     bool queued = false;
 
     (void)snprintf(subject, sizeof subject, "%s-%s", batch->topic, field->name);
@@ -66,14 +63,17 @@ static int id_check(struct validator *v, struct sti_validation *batch, struct fi
     switch (result) {
     case SCHEMA_UNKNOWN:
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                           "schema id %u is not registered under the subject %s", id, subject);
+                           "schema id %s is not registered under the subject %s",
+                           sti_schema_id_format(&id, name), subject);
     case SCHEMA_UNSURE:
         return sti_err_set(
             err, STI_E_UNAVAILABLE,
-            "the registry does not list schema id %u, but may still be starting (loading_ms)", id);
+            "the registry does not list schema id %s, but may still be starting (loading_ms)",
+            sti_schema_id_format(&id, name));
     case SCHEMA_FAILED:
         return sti_err_set(err, STI_E_UNAVAILABLE,
-                           "the lookup of schema id %u in the registry has failed", id);
+                           "the lookup of schema id %s in the registry has failed",
+                           sti_schema_id_format(&id, name));
     case SCHEMA_LIMITED:
         sti_limit_reached(v->host, "unknown_ids_per_s", batch->client);
         batch->retry_after_ms = WAIT_MS;
@@ -86,34 +86,34 @@ static int id_check(struct validator *v, struct sti_validation *batch, struct fi
 }
 
 static inline int field_check(struct validator *v, struct sti_validation *batch,
-                              struct field *field, const uint8_t *data, uint32_t len,
+                              struct field *field, const struct sti_record *record,
                               struct sti_err *err)
 {
-    if (data == NULL) {
+    struct sti_schema_id id;
+
+    if ((field->is_key ? record->key : record->value) == NULL) {
         return STI_OK;
     }
-    if (len < PREFIX_LEN || data[0] != 0 || load_be32(data + 1) > INT32_MAX) {
-        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                           "the %s does not begin with a zero byte and a schema id", field->name);
+    if (sti_schema_id_read(record, field->is_key, &id, err) != STI_OK) {
+        return STI_E_INVALID_ARGUMENT;
     }
-
-    uint32_t id = load_be32(data + 1);
-    return id == field->last_id ? STI_OK : id_check(v, batch, field, id, err);
+    return sti_schema_id_equal(&id, &field->last_id) ? STI_OK : id_check(v, batch, field, id, err);
 }
 
 static int check(void *self, struct sti_validation *batch, struct sti_err *err)
 {
-    struct field key = {.name = "key", .last_id = -1}, value = {.name = "value", .last_id = -1};
+    struct field key = {.name = "key", .is_key = true, .last_id.number = UINT32_MAX};
+    struct field value = {.name = "value", .last_id.number = UINT32_MAX};
     struct schema_rules rules;
     struct sti_record record;
 
     int rc = schema_rules_parse(batch->config, &rules, err) == STI_OK ? STI_OK : STI_E_UNAVAILABLE;
     while (rc == STI_OK && sti_validation_next(batch, &record)) {
         if (rules.key) {
-            rc = field_check(self, batch, &key, record.key, record.key_len, err);
+            rc = field_check(self, batch, &key, &record, err);
         }
         if (rc == STI_OK && rules.value) {
-            rc = field_check(self, batch, &value, record.value, record.value_len, err);
+            rc = field_check(self, batch, &value, &record, err);
         }
     }
 
@@ -157,23 +157,37 @@ static void report(struct validator *v, struct sti_err *err)
     v->probe_us = sti_now_us(host) + PROBE_MS * UINT64_C(1000);
 }
 
-static enum schema_result lookup(struct validator *v, uint32_t id, const char *subject)
+static int versions_get(struct validator *v, uint32_t id, const char *subject,
+                        enum schema_result *result, struct sti_err *err)
 {
-    const struct schema_conf *conf = v->conf;
     char path[64];
     struct buffer body;
-    struct sti_err err;
     (void)snprintf(path, sizeof path, "schemas/ids/%u/versions", id);
 
-    bool may_be_loading = sti_now_us(v->host) < v->loaded_us;
-    int rc = schema_registry_get(&v->worker, conf, path, &body, &err);
-    enum schema_result result = schema_response_parse(body.data, body.len, subject);
+    int rc = schema_registry_get(&v->worker, v->conf, path, &body, err);
+    *result = schema_response_parse(body.data, body.len, subject);
     free(body.data);
 
-    if (rc == STI_OK && result == SCHEMA_FAILED) {
-        rc = sti_err_set(&err, STI_E_UNAVAILABLE,
+    if (rc == STI_OK && *result == SCHEMA_FAILED) {
+        rc = sti_err_set(err, STI_E_UNAVAILABLE,
                          "the response has another format: check the option url");
     }
+    return rc;
+}
+
+static enum schema_result lookup(struct validator *v, struct sti_schema_id id, const char *subject)
+{
+    const struct schema_conf *conf = v->conf;
+    struct schema_ids ids;
+    struct sti_err err;
+
+    bool may_be_loading = sti_now_us(v->host) < v->loaded_us;
+    int rc = schema_ids_get(&v->worker, conf, &id, &ids, &err);
+    enum schema_result result = rc == STI_OK ? SCHEMA_UNKNOWN : SCHEMA_FAILED;
+    for (size_t i = 0; i < ids.count && result == SCHEMA_UNKNOWN; i++) {
+        rc = versions_get(v, ids.numbers[i], subject, &result, &err);
+    }
+
     if (rc != STI_E_CANCELLED) {
         report(v, rc == STI_OK ? NULL : &err);
     }
@@ -198,7 +212,7 @@ static uint32_t work(void *self)
 
     if (v->failing &&
         now >= v->probe_us) { /* the health condition must end without a producer too */
-        (void)lookup(v, 1, "");
+        (void)lookup(v, (struct sti_schema_id){.number = 1}, "");
     }
     return v->failing ? PROBE_MS : UINT32_MAX;
 }

@@ -6,11 +6,13 @@
 
 #include "lib/base/hash_table.h"
 #include "lib/base/list.h"
+#include "streamit/schema_id.h"
 #include "streamit/validator.h"
 
 enum {
     SCHEMA_CLIENTS = 1024, /* further clients share their limits */
     SCHEMA_CLIENT_LOOKUPS_MAX = 8,
+    SCHEMA_GUID_IDS_MAX = 8,  /* further ids of one GUID are ignored */
     SCHEMA_UNKNOWN_MAX = 4096 /* entries that are not accepted */
 };
 
@@ -36,6 +38,16 @@ int schema_rules_parse(const char *config, struct schema_rules *rules, struct st
  * @return SCHEMA_ACCEPTED, SCHEMA_UNKNOWN; SCHEMA_UNSURE for an empty list;
  * SCHEMA_FAILED if it is not that of a registry */
 enum schema_result schema_response_parse(const void *body, size_t len, const char *subject);
+
+/* The ids that have one GUID. */
+struct schema_ids {
+    uint32_t numbers[SCHEMA_GUID_IDS_MAX];
+    size_t count;
+};
+
+/* Parse a response to GET /schemas/guids/GUID/ids. A registry without GUIDs has no ids for any.
+ * @return false if it is not that of a registry */
+bool schema_ids_parse(const void *body, size_t len, struct schema_ids *ids);
 
 /* ---- cache.c: any thread may call these */
 
@@ -63,7 +75,7 @@ struct schema_entry {
     enum schema_result result;
     uint64_t began_us;        /* of the last lookup that has ended */
     uint64_t unsure_until_us; /* no lookup before this time refuses the id; 0: not set */
-    uint32_t id;              /* constant, like the subject */
+    struct sti_schema_id id;  /* constant, like the subject */
     char subject[];
 };
 
@@ -89,7 +101,7 @@ void schema_cache_fini(struct schema_cache *cache);
  * @param queued  set to true if a lookup was added to the queue, and unchanged otherwise */
 enum schema_result schema_cache_check(struct schema_cache *cache,
                                       const struct sti_validation *batch, const char *subject,
-                                      uint32_t id, uint64_t now_us, bool *queued);
+                                      struct sti_schema_id id, uint64_t now_us, bool *queued);
 /* Take the next lookup from the queue, or return NULL. The entry is pinned until
  * schema_lookup_end. */
 struct schema_entry *schema_lookup_begin(struct schema_cache *cache);

@@ -5,6 +5,7 @@
 import base64
 import os
 import subprocess
+import uuid
 from pathlib import Path
 
 import certificates
@@ -271,6 +272,20 @@ class SchemaIds(ValidatorCase):
         self.accepted(Record(b"any", key=key))
         self.refused("under the subject t-key", Record(value, key=value))
         self.alter("validator.config=key=record", status=1)
+
+    def test_a_header_names_the_schema(self):
+        value = self.with_registry()
+        known, foreign, unknown = (uuid.uuid4() for _ in range(3))
+        other = self.registry.register("other-value")
+        self.registry.guids.update({str(known): [other, 1], str(foreign): [other]})
+
+        def named(header):
+            return Record(b"bare", headers=[(b"__value_schema_id", header)])
+
+        self.accepted(named(b"\1" + known.bytes), named(value[:5]), named(b"\1" + known.bytes))
+        for guid in foreign, unknown:
+            self.refused(f"schema id {guid} is not registered", value, named(b"\1" + guid.bytes))
+        self.refused("the header __value_schema_id has neither", named(b"\2"))
 
     def test_the_image_loads_libcurl_only_on_request(self):
         for name, enabled in ("dev.cfg", False), ("streamit.cfg", False), ("streamit.cfg", True):

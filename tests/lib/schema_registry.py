@@ -26,6 +26,11 @@ class _Handler(http.server.BaseHTTPRequestHandler):
             super().handle()
 
     def do_GET(self):
+        if named := re.fullmatch(r"/schemas/guids/(.*)/ids", self.path):
+            ids = [{"context": ".", "id": number} for number in self.server.guids.get(named[1], ())]
+            self.answer(*((200, ids) if ids else (404, {"error_code": 40403})))
+            return
+
         if named := re.fullmatch(r"/subjects/([^/?]+)/versions/1(\?deleted=true)?", self.path):
             # Every referenced version counts as soft-deleted.
             ids = {subject: schema_id for schema_id, subject in self.server.subjects.items()}
@@ -71,6 +76,7 @@ class Registry(http.server.ThreadingHTTPServer):
         self.url = f"{'https' if pair else 'http'}://127.0.0.1:{self.server_port}"
         self.subjects, self.lookups, self.outage, self.authorization = {}, [], None, authorization
         self.documents = {}
+        self.guids = {}  # the ids of each
         self.loading = None  # the HTTP status and the document for every id
         self.answering = threading.Event()
         self.answering.set()

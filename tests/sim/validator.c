@@ -71,9 +71,9 @@ static void lookup_next(struct validator *v)
 {
     if (v->entry == NULL && (v->entry = schema_lookup_begin(&v->cache)) != NULL) {
         v->began_us = sti_now_us(v->host);
-        v->result = sim_chance(sim, 10)           ? SCHEMA_FAILED
-                    : is_registered(v->entry->id) ? SCHEMA_ACCEPTED
-                                                  : SCHEMA_UNKNOWN;
+        v->result = sim_chance(sim, 10)                  ? SCHEMA_FAILED
+                    : is_registered(v->entry->id.number) ? SCHEMA_ACCEPTED
+                                                         : SCHEMA_UNKNOWN;
         uint64_t us = sim_random(sim, sim_chance(sim, 100) ? 50 * LOOKUP_US_MAX : LOOKUP_US_MAX);
         v->host->timer_arm(v->host->ctx, &v->responded, v->began_us + us);
     }
@@ -97,7 +97,8 @@ static int check(void *self, struct sti_validation *batch, struct sti_err *err)
 
     while (result == SCHEMA_ACCEPTED && sti_validation_next(batch, &record)) {
         if (id_of(&record) != 0) {
-            result = schema_cache_check(&v->cache, batch, batch->topic, id_of(&record),
+            result = schema_cache_check(&v->cache, batch, batch->topic,
+                                        (struct sti_schema_id){.number = id_of(&record)},
                                         sti_now_us(v->host), &queued);
         }
     }

@@ -17,7 +17,8 @@ static enum schema_result check(const char *client, uint32_t id, uint64_t receiv
 {
     const struct sti_validation batch = {.client = client, .received_us = received_us};
     bool queued = false;
-    return schema_cache_check(&cache, &batch, "t-value", id, now, &queued);
+    return schema_cache_check(&cache, &batch, "t-value", (struct sti_schema_id){.number = id}, now,
+                              &queued);
 }
 
 /* End all lookups. @return their number */
