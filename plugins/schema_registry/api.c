@@ -27,6 +27,8 @@ enum {
 static const struct sr_route routes[] = {
     {"GET", "/schemas/ids/?", .step = sr_get_id},
     {"GET", "/schemas/ids/?/schema", .step = sr_get_id},
+    {"GET", "/schemas/guids/?", .step = sr_get_id},
+    {"GET", "/schemas/guids/?/ids", .step = sr_get_guid_ids},
     {"POST", "/subjects/?/versions", WRITE, "register schema", sr_read_registration,
      .step = sr_register},
     {"POST", "/subjects/?", DESCRIBE, .read_body = sr_read_schema, .step = sr_look_up},
@@ -34,6 +36,10 @@ static const struct sr_route routes[] = {
     {"GET", "/subjects/?/versions/?/schema", DESCRIBE, .step = sr_get_version},
     {"GET", "/subjects/?/versions/?/referencedby", DESCRIBE, .step = sr_get_referrers},
     {"GET", "/subjects/?/versions", DESCRIBE, .step = sr_get_versions},
+    {"GET", "/subjects/?/metadata", DESCRIBE, .step = sr_get_by_metadata},
+    {"GET", "/associations/subjects/?", .step = sr_get_associations, .is_constant = true},
+    {"GET", "/associations/resources/?", .step = sr_get_associations, .is_constant = true},
+    {"GET", "/associations/resources/?/?", .step = sr_get_associations, .is_constant = true},
     {"GET", "/subjects", .step = sr_get_subjects},
     {"GET", "/schemas/ids/?/subjects", .step = sr_get_id_users},
     {"GET", "/schemas/ids/?/versions", .step = sr_get_id_users},
@@ -346,6 +352,12 @@ static bool segment_parse(struct sr_request *request, const char *kind, const ch
             return false;
         }
         request->id = (int32_t)number;
+    } else if (strcmp(kind, "guids") == 0) {
+        request->has_guid = sr_guid_parse(segment, request->guid);
+        if (!request->has_guid) {
+            (void)sr_reject(request, SR_SCHEMA_NOT_FOUND, "Schema %.40s not found", segment);
+            return false;
+        }
     } else if (strcmp(kind, "versions") == 0) {
         if (strcasecmp(segment, "latest") != 0 &&
             (!number_parse(segment, SR_LATEST, INT32_MAX, &number) || number == 0)) {
@@ -471,7 +483,11 @@ void sr_api_request(const struct sti_http_request *http)
     request->version = request->id = SR_UNSET;
     request->limit = -1;
 
-    if (!route_find(request) || !target_parse(request) || known_id_reply(request)) {
+    if (route_find(request) && request->route->is_constant) {
+        (void)request->route->step(request);
+    }
+    if (request->route == NULL || request->route->is_constant || !target_parse(request) ||
+        known_id_reply(request)) {
         respond(request);
         return;
     }

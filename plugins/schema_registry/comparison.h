@@ -24,6 +24,7 @@ typedef bool sr_rule(struct sr_comparison *comparison, const void *reader, const
 struct sr_comparison {
     struct sr_work work;
     const char *reader, *writer; /* what messages call the two schemas */
+    bool is_lenient;             /* as in struct sr_messages */
     bool quiet;                  /* an alternative is being tried, so a mismatch gets no message */
 
     /* Private. */

@@ -62,7 +62,9 @@ static enum sr_step version_remove(struct sr_request *request, const struct sr_v
     const struct sr_deleted_id *slot = sr_deleted_find(state, entry->id);
 
     if (slot == NULL || slot->id < entry->id) {
-        const struct sr_deleted_id deleted = {entry->id, sr_entry_checksum(state, entry)};
+        struct sr_deleted_id deleted = {.id = entry->id,
+                                        .checksum = sr_entry_checksum(state, entry)};
+        memcpy(deleted.guid, entry->guid, STI_GUID_LEN);
         sr_record_deleted_id(&request->record, deleted, state->highest_id);
         request->record_decides = false;
     } else {

@@ -31,7 +31,7 @@ struct sr_budget {
     uint64_t steps, bytes;
 };
 
-/* The budget of one `parse`, `same` or `can_read`. */
+/* The budget of one `parse`, `same` or `can_read`. A small node gives fewer bytes. */
 #define SR_BUDGET_FULL ((struct sr_budget){.steps = 5000000, .bytes = 64u << 20})
 
 /* Charge a budget. @return false if it is exhausted; it then stays so */
@@ -92,6 +92,7 @@ struct sr_messages {
     /* What messages call the two schemas: "the new schema", "version 3". The registry sets them,
      * since the reader is the older one in a forward check. NULL: "the reader", "the writer". */
     const char *reader, *writer;
+    bool is_lenient; /* compatibilityPolicy=LENIENT, which concerns only JSON Schema */
 };
 
 /* Add a message. A long one is cut, and those beyond SR_MESSAGES_MAX are dropped. The registry

@@ -9,6 +9,9 @@
  * - An anyOf, or an array of types, cannot become a oneOf, even if its branches do not overlap.
  * - Each branch of the writer's union needs a branch of its own in the reader's.
  * - An enum that has a "type" cannot move into a branch of a union.
+ *
+ * A lenient comparison assumes that an open writer writes only the properties that it lists, and
+ * that a closed reader skips those that it does not list.
  */
 #define PCRE2_CODE_UNIT_WIDTH 8
 
@@ -264,6 +267,19 @@ static int pattern_matches(struct sr_work *work, const char *pattern, const char
     return rc >= 0 ? 1 : -1;
 }
 
+/* Does the comparison leave out the properties that this writer does not list? */
+static bool ignores_unwritten(struct sr_comparison *comparison, const struct jsc_keywords *writer)
+{
+    return comparison->is_lenient && would_accept(comparison, writer->other_properties, NULL);
+}
+
+/* Does it leave out those that this reader does not list? */
+static bool ignores_unread(const struct sr_comparison *comparison,
+                           const struct jsc_keywords *reader)
+{
+    return comparison->is_lenient && is_false(reader->other_properties);
+}
+
 /* Does a schema of the reader accept what the writer allows for a property? A value of the writer
  * meets its property and all matching patterns, so any one of them is a proof. */
 static bool accepts_property(struct sr_comparison *comparison, const struct jsc_node *schema,
@@ -288,13 +304,14 @@ static bool accepts_property(struct sr_comparison *comparison, const struct jsc_
         }
     }
 
-    if (written == NULL && !would_accept(comparison, schema, writer->other_properties)) {
+    if (written == NULL && !ignores_unwritten(comparison, writer) &&
+        !would_accept(comparison, schema, writer->other_properties)) {
         return sr_mismatch(
             comparison, path,
             "%s restricts this property, but %s allows other values for it as an "
             "additional property; to add or remove a property, the schema without it "
-            "needs \"additionalProperties\": false, or the subject another "
-            "compatibility level",
+            "needs \"additionalProperties\": false, or the subject the "
+            "compatibilityPolicy LENIENT",
             comparison->reader, comparison->writer);
     }
     if (written == NULL) {
@@ -336,7 +353,8 @@ static bool compare_property(struct sr_comparison *comparison, const struct jsc_
         }
     }
 
-    return !is_additional || accepts_property(comparison, reader->other_properties, writer, path);
+    return !is_additional || ignores_unread(comparison, reader) ||
+           accepts_property(comparison, reader->other_properties, writer, path);
 }
 
 /* How many characters after the ^ of a pattern does every match begin with? */
@@ -387,7 +405,8 @@ static bool compare_pattern_property(struct sr_comparison *comparison,
                                comparison->reader, comparison->writer, old->name);
         }
     }
-    return accepts(comparison, pattern->node, writer->other_properties, &path);
+    return ignores_unwritten(comparison, writer) ||
+           accepts(comparison, pattern->node, writer->other_properties, &path);
 }
 
 /* Compare the properties that neither side lists by name. */
@@ -402,6 +421,10 @@ static bool compare_other_properties(struct sr_comparison *comparison,
         compatible &= compare_pattern_property(comparison, &reader->patterns.list[i], writer, path);
     }
 
+    if (ignores_unread(comparison, reader)) {
+        return compatible;
+    }
+
     for (size_t i = 0; i < writer->patterns.count && sr_continues(comparison, compatible); i++) {
         const struct jsc_member *old = &writer->patterns.list[i];
         if (find_member(comparison, &reader->patterns, old->name) == NULL) {
@@ -410,7 +433,8 @@ static bool compare_other_properties(struct sr_comparison *comparison,
         }
     }
 
-    if (would_accept(comparison, reader->other_properties, writer->other_properties)) {
+    if (ignores_unwritten(comparison, writer) ||
+        would_accept(comparison, reader->other_properties, writer->other_properties)) {
         return compatible;
     }
     if (writer->other_properties != NULL && !is_false(reader->other_properties)) {

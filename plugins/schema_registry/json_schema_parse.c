@@ -737,6 +737,18 @@ static void parse_identifiers(struct object *object)
     }
 }
 
+/* These keywords have no effect without another one, but a $ref can lead to an $id in them. One
+ * that has an effect has its node already. */
+static void parse_inactive(struct object *object)
+{
+    static const char *const keywords[] = {"then", "else", "additionalItems", "contentSchema"};
+
+    object->scope.lenient = true;
+    for (size_t i = 0; i < sizeof keywords / sizeof *keywords; i++) {
+        get_schema(object, keywords[i], NULL);
+    }
+}
+
 /* The node for a whole object. */
 static const struct jsc_node *join_parts(struct object *object)
 {
@@ -791,6 +803,7 @@ static const struct jsc_node *parse_schema(struct parser *parser, const json_t *
     parse_ref(&object, "$ref");
     if (object.part_count == 0 || !object.scope.ref_is_alone) {
         parse_conditions(&object);
+        parse_inactive(&object);
     }
 
     node = join_parts(&object);

@@ -5,6 +5,9 @@
 
 enum { MEMORY_PERCENT = 10, MEMORY_DEFAULT_MAX = 256 << 20 };
 
+/* A comparison holds two schemas and its own table, and malloc keeps some of what is freed. */
+enum { CALLS_IN_MEMORY = 8 };
+
 struct conf {
     int64_t memory_bytes_max, cache_bytes_max, timeout_ms;
 };
@@ -90,6 +93,10 @@ static int create(const struct sti_host *host, const void *options, void **self,
     sr_registry_init(registry, host);
     registry->timeout_ms = (uint32_t)((const struct conf *)options)->timeout_ms;
     registry->meter.measure = measure;
+
+    uint64_t part = host->node->memory_bytes_max / CALLS_IN_MEMORY;
+    registry->worker.call_bytes =
+        part == 0 || part > SR_BUDGET_FULL.bytes ? SR_BUDGET_FULL.bytes : part;
     return reload(registry, options, err);
 }
 

@@ -19,6 +19,13 @@ enum sr_step sr_get_types(struct sr_request *request)
     return SR_RESPOND;
 }
 
+/* Serializers ask whether a topic is associated with a subject, and otherwise use its name. */
+enum sr_step sr_get_associations(struct sr_request *request)
+{
+    (void)sr_reply(request, "[]");
+    return SR_RESPOND;
+}
+
 /* ---- one schema ----------------------------------------------------------------------------- */
 
 static void version_write(struct sti_string *text, const struct sr_version *version)
@@ -43,6 +50,7 @@ void sr_reply_entry(struct sr_request *request, const struct sr_entry *entry,
     if (version != NULL) {
         version_write(reply, version);
     }
+    sr_buffer_guid(reply, entry->guid);
     sr_buffer_entry(reply, entry, serialized);
     sr_buffer_put(reply, "}");
 }
@@ -94,13 +102,24 @@ enum sr_step sr_reply_formatted(struct sr_request *request, struct sr_entry *ent
     return SR_RESPOND;
 }
 
+struct sr_entry *sr_named_entry(const struct sr_state *state, int32_t id, const uint8_t *guid,
+                                uint32_t index)
+{
+    return guid != NULL ? sr_guid_at(state, sr_guid_seek(state, guid) + index, guid)
+                        : sr_id_at(state, sr_id_seek(state, id) + index, id);
+}
+
+static const struct sr_entry *requested_entry(const struct sr_request *request, uint32_t index)
+{
+    return sr_named_entry(request->registry->state, request->id,
+                          request->has_guid ? request->guid : NULL, index);
+}
+
 const struct sr_version *sr_id_visible(const struct sr_request *request)
 {
-    const struct sr_state *state = request->registry->state;
     const struct sr_entry *entry;
 
-    for (uint32_t at = sr_id_seek(state, request->id);
-         (entry = sr_id_at(state, at, request->id)) != NULL; at++) {
+    for (uint32_t at = 0; (entry = requested_entry(request, at)) != NULL; at++) {
         for (uint32_t i = 0; i < entry->versions.count; i++) {
             const struct sr_version *version = entry->versions.items[i];
             if (sr_may_see(request, version->subject->name)) {
@@ -114,10 +133,10 @@ const struct sr_version *sr_id_visible(const struct sr_request *request)
 /* @return NULL if it has failed the request */
 static const struct sr_version *id_require(struct sr_request *request)
 {
-    const struct sr_state *state = request->registry->state;
-    const struct sr_entry *entry = sr_id_at(state, sr_id_seek(state, request->id), request->id);
+    const char *name = request->http->segments[2];
+    const struct sr_entry *entry = requested_entry(request, 0);
     if (entry == NULL) {
-        (void)sr_reject(request, SR_SCHEMA_NOT_FOUND, "Schema %d not found", request->id);
+        (void)sr_reject(request, SR_SCHEMA_NOT_FOUND, "Schema %.40s not found", name);
         return NULL;
     }
 
@@ -130,8 +149,8 @@ static const struct sr_version *id_require(struct sr_request *request)
     /* The usual message would give away the name of the subject. */
     if (request->status == 403) {
         (void)sr_reject(request, SR_FORBIDDEN,
-                        "%s needs DESCRIBE on the topic of a subject that has the schema %d",
-                        request->http->principal, request->id);
+                        "%s needs DESCRIBE on the topic of a subject that has the schema %.40s",
+                        request->http->principal, name);
     }
     return NULL;
 }
@@ -157,6 +176,45 @@ enum sr_step sr_get_version(struct sr_request *request)
 {
     const struct sr_version *version = version_require(request, sr_flag(request, "deleted"));
     return version == NULL ? SR_RESPOND : sr_reply_formatted(request, version->entry, version);
+}
+
+/* The newest version with the properties that the parameters `key` and `value` name in pairs. */
+enum sr_step sr_get_by_metadata(struct sr_request *request)
+{
+    const struct sti_http_field *fields = request->http->parameters;
+    size_t count = request->http->parameter_count, next = 0;
+    bool also_deleted = sr_flag(request, "deleted"), is_valid = true;
+    const struct sr_subject *subject = sr_require_subject(request, also_deleted);
+    if (subject == NULL) {
+        return SR_RESPOND;
+    }
+
+    json_t *wanted = json_object();
+    for (size_t i = 0; i < count && is_valid; i++) {
+        if (strcmp(fields[i].name, "key") != 0) {
+            continue;
+        }
+        while (next < count && strcmp(fields[next].name, "value") != 0) {
+            next++;
+        }
+        is_valid = next < count && json_object_set_new(wanted, fields[i].value,
+                                                       json_string(fields[next++].value)) == 0;
+    }
+
+    const struct sr_version *found = NULL;
+    for (uint32_t i = subject->versions.count; is_valid && found == NULL && i-- > 0;) {
+        const struct sr_version *version = subject->versions.items[i];
+        if ((also_deleted || !version->deleted) && sr_metadata_has(version->entry, wanted)) {
+            found = version;
+        }
+    }
+    json_decref(wanted);
+
+    if (!is_valid) {
+        return sr_reject(request, SR_BAD_REQUEST, "each key needs a value, and both must be UTF-8");
+    }
+    return found == NULL ? sr_reject(request, SR_SCHEMA_NOT_FOUND, "Schema not found")
+                         : sr_reply_formatted(request, found->entry, found);
 }
 
 /* ---- lists ---------------------------------------------------------------------------------- */
@@ -246,6 +304,7 @@ enum sr_step sr_get_schemas(struct sr_request *request)
                 sr_list_takes(request)) {
                 sr_buffer_put(reply, "{");
                 version_write(reply, version);
+                sr_buffer_guid(reply, version->entry->guid);
                 sr_buffer_entry(reply, version->entry, false);
                 sr_buffer_put(reply, "}");
             }
@@ -303,15 +362,36 @@ enum sr_step sr_get_id_users(struct sr_request *request)
     return sr_reply_end(request, "]");
 }
 
-static bool has_visible_live_version(const struct sr_request *request, const struct sr_entry *entry)
+static bool has_visible_version(const struct sr_request *request, const struct sr_entry *entry,
+                                bool also_deleted)
 {
     for (uint32_t i = 0; i < entry->versions.count; i++) {
         const struct sr_version *version = entry->versions.items[i];
-        if (!version->deleted && sr_may_see(request, version->subject->name)) {
+        if ((also_deleted || !version->deleted) && sr_may_see(request, version->subject->name)) {
             return true;
         }
     }
     return false;
+}
+
+enum sr_step sr_get_guid_ids(struct sr_request *request)
+{
+    const struct sr_entry *entry;
+    int32_t last_id = SR_UNSET;
+    if (id_require(request) == NULL) {
+        return SR_RESPOND;
+    }
+
+    struct sti_string *reply = sr_reply(request, "[");
+    for (uint32_t at = 0; (entry = requested_entry(request, at)) != NULL; at++) {
+        if (entry->id != last_id && has_visible_version(request, entry, true)) {
+            last_id = entry->id;
+            if (sr_list_takes(request)) {
+                sr_buffer_printf(reply, "{\"context\":\".\",\"id\":%d}", entry->id);
+            }
+        }
+    }
+    return sr_reply_end(request, "]");
 }
 
 enum sr_step sr_get_referrers(struct sr_request *request)
@@ -327,7 +407,7 @@ enum sr_step sr_get_referrers(struct sr_request *request)
     for (uint32_t i = 0; i < ids->count; i++) {
         const struct sr_entry *entry = ids->items[i];
         if (entry->id != last_id && sr_entry_refers_to(entry, request->subject, version->number) &&
-            has_visible_live_version(request, entry)) {
+            has_visible_version(request, entry, false)) {
             last_id = entry->id;
             if (sr_list_takes(request)) {
                 sr_buffer_printf(reply, "%d", entry->id);

@@ -3,16 +3,19 @@
  *
  *     key                                         value (null removes the key)
  *     SCHEMA, subject, version                    subject, version, id, schemaType, references,
- *                                                 schema, deleted
- *     CONFIG, subject (null: global)              compatibilityLevel, normalize
+ *                                                 metadata, schema, guid, deleted
+ *     CONFIG, subject (null: global)              compatibilityLevel, compatibilityPolicy,
+ *                                                 normalize
  *     MODE, subject (null: global)                mode
  *     DELETE_SUBJECT, subject                     version: soft-deletes all versions up to it
  *     CLEAR_SUBJECT, subject (null: all)          removes soft-deleted versions; only read
- *     NOOP, subject (names a slot)                highestId, deletedId, checksum
+ *     NOOP, subject (names a slot)                highestId, deletedId, checksum, guid
  *     NOOP, subject "streamit.continued"          highestId, continued
  *
  * The value of NOOP, streamitDescriptor and streamitOwner are ours. The owner is the client that
  * the record's memory is charged to, so that all nodes agree on it, also after a restart.
+ *
+ * A SCHEMA has "guid" only if that was imported, or is not the one that guid.c computes.
  *
  * Compaction compares the bytes of keys, and registries differ in the order of the members. So a
  * record that replaces another one repeats its key exactly.
@@ -20,12 +23,14 @@
 #include <strings.h>
 
 #include "state.h"
+#include "streamit/base64.h"
 
 #define OWNER_FIELD      "streamitOwner"
 #define DESCRIPTOR_FIELD "streamitDescriptor"
 
 static const char *const keytypes[SR_KIND_COUNT] = {"CONFIG", "MODE", "DELETE_SUBJECT"};
 static const char *const modes[] = {"READWRITE", "READONLY", "IMPORT"};
+static const char *const policies[] = {"STRICT", "LENIENT"};
 static const char *const levels[] = {[0] = "NONE",
                                      [SR_BACKWARD] = "BACKWARD",
                                      [SR_FORWARD] = "FORWARD",
@@ -55,6 +60,16 @@ int sr_level_parse(const char *name)
 int sr_mode_parse(const char *name)
 {
     return name_find(modes, sizeof modes / sizeof modes[0], name);
+}
+
+int sr_policy_parse(const char *name)
+{
+    return name_find(policies, sizeof policies / sizeof policies[0], name);
+}
+
+const char *sr_policy_name(int policy)
+{
+    return policy == SR_UNSET ? NULL : policies[policy];
 }
 
 const char *sr_level_name(int level)
@@ -94,6 +109,11 @@ void sr_buffer_entry(struct sti_string *text, const struct sr_entry *entry, bool
         sr_buffer_put(text, "]");
     }
 
+    if (entry->metadata != NULL) {
+        sr_buffer_members(text, "\"metadata\":");
+        sr_buffer_put(text, entry->metadata);
+    }
+
     sr_buffer_members(text, entry->unknown);
     if (serialized && entry->serialized != NULL) {
         sr_buffer_string(text, "schema", entry->serialized);
@@ -101,6 +121,12 @@ void sr_buffer_entry(struct sti_string *text, const struct sr_entry *entry, bool
         sr_buffer_members(text, "\"schema\":");
         sr_buffer_quote(text, entry->text, entry->text_len);
     }
+}
+
+void sr_buffer_guid(struct sti_string *text, const uint8_t *guid)
+{
+    char uuid[STI_GUID_TEXT_SIZE];
+    sr_buffer_string(text, "guid", sti_guid_format(guid, uuid));
 }
 
 void sr_buffer_setting(struct sti_string *text, enum sr_kind kind, const struct sr_setting *setting)
@@ -111,6 +137,7 @@ void sr_buffer_setting(struct sti_string *text, enum sr_kind kind, const struct 
     }
 
     sr_buffer_string(text, "compatibilityLevel", sr_level_name(setting->value));
+    sr_buffer_string(text, "compatibilityPolicy", sr_policy_name(setting->policy));
     if (setting->normalize != SR_UNSET) {
         sr_buffer_members(text, setting->normalize ? "\"normalize\":true" : "\"normalize\":false");
     }
@@ -161,6 +188,9 @@ void sr_record_version(struct sr_record *record, const char *subject, int32_t nu
     sr_buffer_string(value, "subject", subject);
     sr_buffer_number(value, "version", number);
     sr_buffer_number(value, "id", entry->id);
+    if (entry->stores_guid) {
+        sr_buffer_guid(value, entry->guid);
+    }
     sr_buffer_entry(value, entry, false);
     sr_buffer_string(value, DESCRIPTOR_FIELD, entry->descriptor);
     sr_buffer_string(value, OWNER_FIELD, owner);
@@ -206,6 +236,7 @@ void sr_record_deleted_id(struct sr_record *record, struct sr_deleted_id deleted
     sr_buffer_number(&record->value, "highestId", highest_id);
     sr_buffer_number(&record->value, "deletedId", deleted.id);
     sr_buffer_number(&record->value, "checksum", deleted.checksum);
+    sr_buffer_guid(&record->value, deleted.guid);
     sr_buffer_put(&record->value, "}");
 }
 
@@ -280,10 +311,28 @@ static char *unknown_members(json_t *value, const char *const *known)
     return copy;
 }
 
+/* Confluent's registry stores "md5" if it has encrypted metadata that the GUID depends on. */
+static void guid_read(struct sr_entry *entry, const json_t *value)
+{
+    enum { MD5_TEXT_LEN = 24 };
+    const char *md5 = sr_member_string(value, "md5");
+    uint8_t bytes[MD5_TEXT_LEN];
+    size_t len = 0;
+
+    if (sr_guid_parse(sr_member_string(value, "guid"), entry->guid)) {
+        entry->stores_guid = true;
+    } else if (md5 != NULL && strlen(md5) == MD5_TEXT_LEN &&
+               sti_base64_decode(bytes, &len, md5, MD5_TEXT_LEN) && len == STI_GUID_LEN) {
+        memcpy(entry->guid, bytes, len);
+    } else {
+        sr_guid_compute(entry, json_object_get(value, "ruleSet"));
+    }
+}
+
 static struct sr_entry *entry_read(const struct reading *reading, int32_t id)
 {
-    static const char *const known[] = {"version", "id",      "schemaType",     "references",
-                                        "schema",  "deleted", DESCRIPTOR_FIELD, NULL};
+    static const char *const known[] = {"version", "id",   "schemaType", "references",     "schema",
+                                        "deleted", "guid", "metadata",   DESCRIPTOR_FIELD, NULL};
     json_t *value = reading->value;
     const json_t *schema = json_object_get(value, "schema");
     const char *type = sr_member_string(value, "schemaType");
@@ -294,7 +343,8 @@ static struct sr_entry *entry_read(const struct reading *reading, int32_t id)
     entry->id = id;
     entry->unknown = unknown_members(value, known);
     entry->has_rules = !sr_is_empty(json_object_get(value, "ruleSet"));
-    entry->has_metadata = !sr_is_empty(json_object_get(value, "metadata"));
+    (void)sr_metadata_set(entry, json_object_get(value, "metadata"), true, &reading->state->key,
+                          NULL);
 
     /* A reference that makes no sense stays as one that leads nowhere. */
     const json_t *references = json_object_get(value, "references");
@@ -312,6 +362,7 @@ static struct sr_entry *entry_read(const struct reading *reading, int32_t id)
     }
 
     sr_entry_seal(entry, &reading->state->key);
+    guid_read(entry, value);
     return entry;
 }
 
@@ -351,7 +402,8 @@ static int schema_apply(const struct reading *reading)
 
 static int config_read(const struct reading *reading, struct sr_setting *setting)
 {
-    static const char *const known[] = {"compatibilityLevel", "normalize", NULL};
+    static const char *const known[] = {"compatibilityLevel", "compatibilityPolicy", "normalize",
+                                        NULL};
     json_t *value = reading->value;
     const json_t *normalize = json_object_get(value, "normalize");
 
@@ -361,6 +413,7 @@ static int config_read(const struct reading *reading, struct sr_setting *setting
     }
 
     setting->normalize = json_is_boolean(normalize) ? json_is_true(normalize) : SR_UNSET;
+    setting->policy = sr_policy_parse(sr_member_string(value, "compatibilityPolicy"));
     setting->unknown = unknown_members(value, known);
     setting->has_rules = !sr_is_empty(json_object_get(value, "defaultRuleSet")) ||
                          !sr_is_empty(json_object_get(value, "overrideRuleSet"));
@@ -443,7 +496,7 @@ static void clear_apply(const struct reading *reading)
 static void noop_apply(const struct reading *reading)
 {
     struct sr_state *state = reading->state;
-    struct sr_deleted_id deleted;
+    struct sr_deleted_id deleted = {0};
     int32_t id;
 
     if (sr_member_int32(reading->value, "highestId", &id) && id > state->highest_id) {
@@ -452,6 +505,7 @@ static void noop_apply(const struct reading *reading)
     state->is_continued |= json_is_true(json_object_get(reading->value, "continued"));
     if (sr_member_int32(reading->value, "deletedId", &deleted.id) && deleted.id >= 0 &&
         sr_member_int32(reading->value, "checksum", &deleted.checksum)) {
+        (void)sr_guid_parse(sr_member_string(reading->value, "guid"), deleted.guid);
         sr_deleted_put(state, deleted);
     }
 }

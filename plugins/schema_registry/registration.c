@@ -5,118 +5,36 @@
  * requests that the worker has found to mean it. Those requests need no parsing the next time.
  */
 #include "registry.h"
-#include "streamit/text.h"
-
-enum { NAME_BYTES_MAX = 1024 };
-
-/* ---- the body ------------------------------------------------------------------------------- */
-
-static bool is_absent(const json_t *body, const char *name)
-{
-    const json_t *member = json_object_get(body, name);
-    return member == NULL || json_is_null(member);
-}
-
-static bool reference_read(struct sr_request *request, const json_t *reference, size_t index)
-{
-    const char *name = sr_member_string(reference, "name");
-    const char *subject = sr_member_string(reference, "subject");
-    int32_t version = 0;
-
-    (void)sr_member_int32(reference, "version", &version);
-    if (name == NULL || subject == NULL || strlen(name) > NAME_BYTES_MAX ||
-        (version < 1 && version != SR_LATEST)) {
-        (void)sr_reject(
-            request, SR_INVALID_SCHEMA,
-            "references[%zu] needs a name of at most %d bytes, a subject, and a version "
-            "from 1, or -1 for the latest",
-            index, NAME_BYTES_MAX);
-        return false;
-    }
-
-    if (sr_subject_unqualified(subject) != NULL) {
-        subject = sr_subject_unqualified(subject);
-    }
-    sr_entry_add_link(request->schema, name, subject, version);
-    return sr_require(request, STI_GATEWAY_DESCRIBE, subject);
-}
-
-static bool references_read(struct sr_request *request, const json_t *body)
-{
-    const json_t *references = json_object_get(body, "references");
-
-    if (!is_absent(body, "references") &&
-        (!json_is_array(references) || json_array_size(references) > SR_REFERENCES_MAX)) {
-        (void)sr_reject(request, SR_INVALID_SCHEMA, "references: expected a list of at most %d",
-                        SR_REFERENCES_MAX);
-        return false;
-    }
-
-    for (size_t i = 0; i < json_array_size(references); i++) {
-        if (!reference_read(request, json_array_get(references, i), i)) {
-            return false;
-        }
-    }
-    return true;
-}
-
-bool sr_read_schema(struct sr_request *request, const json_t *body)
-{
-    static const char *const unsupported[] = {"ruleSet", "metadata", "schemaTagsToAdd",
-                                              "schemaTagsToRemove"};
-    const char *text = sr_member_string(body, "schema"),
-               *type = sr_member_string(body, "schemaType");
-
-    /* If a rule that encrypts a field were dropped, clients would send that field in clear. */
-    for (size_t i = 0; i < sizeof unsupported / sizeof unsupported[0]; i++) {
-        if (!sr_is_empty(json_object_get(body, unsupported[i]))) {
-            (void)sr_reject(request, SR_INVALID_SCHEMA,
-                            "%s: this registry does not support metadata, tags or rules",
-                            unsupported[i]);
-            return false;
-        }
-    }
-
-    /* A script may have put a file into the string. That is UTF-8, so it is never refused. */
-    (void)sti_text_start(&text, &(size_t){text != NULL ? strlen(text) : 0});
-    if (text == NULL || text[0] == '\0') {
-        (void)sr_reject(request, SR_INVALID_SCHEMA,
-                        "schema: expected the text of the schema, as a string without zero bytes");
-        return false;
-    }
-    if (strlen(text) > SR_TEXT_BYTES_MAX) {
-        (void)sr_reject(request, SR_SCHEMA_TOO_LARGE,
-                        "schema: it has %zu bytes, and the limit is %d", strlen(text),
-                        SR_TEXT_BYTES_MAX);
-        return false;
-    }
-
-    bool is_default = is_absent(body, "schemaType") || sr_equal(type, "");
-    type = is_default ? sr_avro.name : type;
-    request->schema = sr_entry_new(type == NULL ? "" : type, text, strlen(text), NULL);
-    if (request->schema->format == NULL) {
-        (void)sr_reject(request, SR_INVALID_SCHEMA, "schemaType: expected AVRO, JSON or PROTOBUF");
-        return false;
-    }
-    return references_read(request, body);
-}
-
-/* Clients send 0 or -1 for a version or an id that they do not mean to set. Only IMPORT takes the
- * id 0 literally. */
-bool sr_read_registration(struct sr_request *request, const json_t *body)
-{
-    if ((!is_absent(body, "id") && !sr_member_int32(body, "id", &request->id)) ||
-        (!is_absent(body, "version") && !sr_member_int32(body, "version", &request->version))) {
-        (void)sr_reject(request, SR_UNPROCESSABLE, "id and version must be integers of 32 bits");
-        return false;
-    }
-
-    request->id = request->id < 0 ? SR_UNSET : request->id;
-    request->version = request->version < 1 ? SR_UNSET : request->version;
-    return sr_read_schema(request, body);
-}
 
 /* ---- finding the schema --------------------------------------------------------------------- */
+
+/* The first subject that a schema of the plan references, and that the client may not see; or NULL.
+ * A node comes after one that references it, so the client can read that name there. */
+static const char *hidden_subject(const struct sr_request *request, const struct sr_plan *plan)
+{
+    for (uint32_t i = 0; i < plan->node_count; i++) {
+        const struct sr_entry *entry = plan->nodes[i].entry;
+        for (uint32_t k = 0; k < entry->link_count; k++) {
+            if (!sr_may_see(request, entry->links[k].subject)) {
+                return entry->links[k].subject;
+            }
+        }
+    }
+    return NULL;
+}
+
+/* A schema can use the types of its indirect references, so these need the right too. */
+static bool references_require(struct sr_request *request)
+{
+    struct sr_registry *registry = request->registry;
+    struct sr_plan *plan =
+        sr_plan_new(registry->state, ++registry->plan_count, request->schema, false, false, 0);
+    const char *hidden = hidden_subject(request, plan);
+    bool is_allowed = hidden == NULL || sr_require(request, STI_GATEWAY_DESCRIBE, hidden);
+
+    sr_plan_free(plan);
+    return is_allowed;
+}
 
 /* Check that the references exist, and replace "the latest" by its number. */
 static bool references_resolve(struct sr_request *request, bool also_deleted)
@@ -144,7 +62,7 @@ static bool references_resolve(struct sr_request *request, bool also_deleted)
     if (has_changed) {
         sr_entry_seal(schema, &state->key);
     }
-    return true;
+    return schema->link_count == 0 || references_require(request);
 }
 
 static bool is_normalizing(const struct sr_request *request)
@@ -175,16 +93,42 @@ static bool is_spelled(const struct sr_entry *entry, const struct sr_entry *sche
     return sr_entry_same_content(entry, schema);
 }
 
+/* A class that is generated from an Avro schema has its references written out. */
 static bool may_be_same(const struct sr_entry *entry, const struct sr_entry *schema)
 {
-    return entry->format == schema->format && sr_entry_same_links(entry, schema);
+    bool is_written_out = schema->format == &sr_avro && schema->link_count == 0;
+    return entry->format == schema->format &&
+           (is_written_out || sr_entry_same_links(entry, schema));
 }
 
 static struct sr_plan *plan_begin(struct sr_request *request, bool stored, int level)
 {
     struct sr_registry *registry = request->registry;
-    return sr_plan_new(registry->state, ++registry->plan_count, request->schema, stored,
-                       is_normalizing(request), level & (SR_BACKWARD | SR_FORWARD));
+    struct sr_plan *plan =
+        sr_plan_new(registry->state, ++registry->plan_count, request->schema, stored,
+                    is_normalizing(request), level & (SR_BACKWARD | SR_FORWARD));
+
+    if (level != 0 && sr_is_lenient(registry->state, request->subject)) {
+        sr_plan_make_lenient(plan);
+    }
+    return plan;
+}
+
+/* Like sr_is_computed, for a plan that compares. */
+static bool is_compared(struct sr_request *request, struct sr_plan *plan)
+{
+    request->hides_reasons =
+        request->outcome.message_count > 0 && hidden_subject(request, plan) != NULL;
+    return sr_is_computed(request, plan);
+}
+
+/* Why the schema is incompatible, with a newline after each reason; or NULL. The reasons name the
+ * fields of all that the compared versions reference. */
+static const char *reasons_of(const struct sr_request *request)
+{
+    return request->hides_reasons ? "the reasons are hidden, because a version references a "
+                                    "subject on whose topic you lack DESCRIBE\n"
+                                  : request->outcome.messages.data;
 }
 
 /* Add the versions that a level compares a new schema with. */
@@ -211,11 +155,45 @@ static bool outcome_require(struct sr_request *request)
     if (err->code == STI_E_INVALID_ARGUMENT) {
         (void)sr_reject(request, SR_INVALID_SCHEMA, "Invalid schema: %s", err->msg);
     } else if (err->code == STI_E_RESOURCE_EXHAUSTED) {
-        (void)sr_reject(request, SR_INVALID_SCHEMA, "the schema is too complex: %s", err->msg);
+        bool is_small = request->registry->worker.call_bytes < SR_BUDGET_FULL.bytes;
+        (void)sr_reject(request, SR_INVALID_SCHEMA, "the schema is too complex: %s%s", err->msg,
+                        is_small ? " (the limit on memory grows with node.memory_bytes_max)" : "");
     } else if (err->code != STI_OK) {
         (void)sr_reject(request, SR_UNAVAILABLE, "%s", err->msg);
     }
     return err->code == STI_OK;
+}
+
+/* The entry that the parsed schema would be stored as, without metadata, id and GUID. The caller
+ * holds it. */
+static struct sr_entry *entry_of_outcome(const struct sr_request *request)
+{
+    const struct sr_outcome *outcome = &request->outcome;
+    struct sr_entry *entry = sr_entry_like(request->schema, outcome->text, outcome->descriptor);
+
+    sr_entry_seal(entry, &request->registry->key);
+    return entry;
+}
+
+static bool is_candidate(const struct sr_request *request, const struct sr_version *version,
+                         bool also_deleted)
+{
+    return (also_deleted || !version->deleted) && sr_metadata_fits(request->schema, version);
+}
+
+/* The newest candidate with exactly this content, or NULL. */
+static const struct sr_version *version_with(const struct sr_request *request,
+                                             const struct sr_subject *subject,
+                                             const struct sr_entry *content, bool also_deleted)
+{
+    for (uint32_t i = subject->versions.count; i-- > 0;) {
+        const struct sr_version *version = subject->versions.items[i];
+        if (is_candidate(request, version, also_deleted) &&
+            sr_entry_same_content(version->entry, content)) {
+            return version;
+        }
+    }
+    return NULL;
 }
 
 /* Find the newest version of the subject that is the request's schema. If there is none, the
@@ -232,9 +210,9 @@ static bool version_search(struct sr_request *request, bool also_deleted, int le
     *found = NULL;
     for (uint32_t i = count; i-- > 0;) {
         const struct sr_version *version = subject->versions.items[i];
-        if ((also_deleted || !version->deleted) &&
+        if (is_candidate(request, version, also_deleted) &&
             is_spelled(version->entry, request->schema, spelling)) {
-            *found = version;
+            *found = version_with(request, subject, version->entry, also_deleted);
             return true;
         }
     }
@@ -242,19 +220,26 @@ static bool version_search(struct sr_request *request, bool also_deleted, int le
     struct sr_plan *plan = plan_begin(request, false, level);
     for (uint32_t i = count; i-- > 0;) {
         const struct sr_version *version = subject->versions.items[i];
-        if ((also_deleted || !version->deleted) && may_be_same(version->entry, request->schema)) {
+        if (is_candidate(request, version, also_deleted) &&
+            may_be_same(version->entry, request->schema)) {
             sr_plan_add(plan, &plan->same_as, version->entry, version->number);
         }
     }
     plan_add_level(plan, subject, level);
 
-    *step = sr_is_computed(request, plan) ? SR_RESPOND : SR_COMPUTE;
+    *step = is_compared(request, plan) ? SR_RESPOND : SR_COMPUTE;
     if (*step == SR_COMPUTE || !outcome_require(request)) {
         return false;
     }
 
+    /* Several versions can be the same schema. The one with the request's text keeps its id. */
     if (request->outcome.is_same) {
-        *found = sr_version_find(subject, request->outcome.same_label, true);
+        struct sr_entry *entry = entry_of_outcome(request);
+        *found = version_with(request, subject, entry, also_deleted);
+        sr_entry_release(entry);
+        if (*found == NULL) {
+            *found = sr_version_find(subject, request->outcome.same_label, true);
+        }
         spelling_remember((*found)->entry, spelling);
     }
     return true;
@@ -284,28 +269,13 @@ static enum sr_step registered_reply(struct sr_request *request, const struct sr
     struct sti_string *reply = sr_reply(request, "{");
     sr_buffer_number(reply, "id", entry->id);
     sr_buffer_number(reply, "version", number);
+    sr_buffer_guid(reply, entry->guid);
 
     /* Clients cache a schema in this response instead of their own, and then apply its rules. */
     if (entry->has_rules || entry->has_metadata) {
         sr_buffer_entry(reply, entry, false);
     }
     return sr_reply_end(request, "}");
-}
-
-/* The entry that the parsed schema would be stored as. The caller holds it. */
-static struct sr_entry *entry_of_outcome(const struct sr_request *request)
-{
-    const struct sr_outcome *outcome = &request->outcome;
-    const struct sr_entry *schema = request->schema;
-    struct sr_entry *entry =
-        sr_entry_new(schema->type, outcome->text, strlen(outcome->text), outcome->descriptor);
-
-    for (uint32_t i = 0; i < schema->link_count; i++) {
-        const struct sr_link *link = &schema->links[i];
-        sr_entry_add_link(entry, link->name, link->subject, link->version);
-    }
-    sr_entry_seal(entry, &request->registry->key);
-    return entry;
 }
 
 static bool has_rules(const struct sr_state *state, const struct sr_subject *subject)
@@ -356,7 +326,7 @@ static enum sr_step incompatible(struct sr_request *request, int level)
 {
     struct sti_string reasons = {0};
 
-    for (const char *at = request->outcome.messages.data; *at != '\0';) {
+    for (const char *at = reasons_of(request); *at != '\0';) {
         size_t len = strcspn(at, "\n");
         sr_buffer_printf(&reasons, "%s%.*s", reasons.len > 0 ? "; " : "", (int)len, at);
         at += len + 1;
@@ -368,6 +338,16 @@ static enum sr_step incompatible(struct sr_request *request, int level)
                     request->subject, sr_level_name(level), reasons.data);
     sr_buffer_clear(&reasons);
     return SR_RESPOND;
+}
+
+/* Invariant 2 for GUIDs. The computed one covers neither the type, nor the schemas that the
+ * references lead to. */
+static void guid_choose(struct sr_state *state, struct sr_entry *entry)
+{
+    sr_guid_compute(entry, NULL);
+    while (sr_guid_is_taken(state, entry, true)) {
+        sr_guid_vary(entry);
+    }
 }
 
 /* Store a schema that the subject does not have, and that the worker has checked. */
@@ -391,6 +371,16 @@ static enum sr_step version_add(struct sr_request *request)
 
     int32_t highest_id = sr_topic_highest_id(request->registry);
     struct sr_entry *entry = entry_of_outcome(request);
+
+    /* A version without metadata of its own inherits that of the one before. */
+    const struct sr_version *latest =
+        sr_version_find(sr_subject_find(state, request->subject), SR_LATEST, false);
+    const struct sr_entry *source =
+        request->schema->metadata == NULL && latest != NULL ? latest->entry : request->schema;
+    if (source->has_metadata) {
+        sr_metadata_copy(entry, source, next, &state->key);
+    }
+
     const struct sr_entry *known = sr_content_find(state, entry);
     enum sr_step step;
 
@@ -400,6 +390,7 @@ static enum sr_step version_add(struct sr_request *request)
         step = sr_reject(request, SR_NOT_PERMITTED, "the registry has no schema id left");
     } else {
         entry->id = highest_id + 1;
+        guid_choose(state, entry);
         step = version_append(request, entry, SR_UNSET);
     }
 
@@ -466,6 +457,52 @@ static bool import_id_require(struct sr_request *request, const struct sr_entry 
     return is_same;
 }
 
+/* Import a further version with an id that the state has. Its GUID and its metadata stay. */
+static enum sr_step known_import(struct sr_request *request, const struct sr_entry *known)
+{
+    const struct sr_entry *schema = request->schema;
+    char guid[STI_GUID_TEXT_SIZE];
+
+    if (request->has_guid && memcmp(request->guid, known->guid, STI_GUID_LEN) != 0) {
+        return sr_reject(request, SR_NOT_PERMITTED, "the id %d has the GUID %s already", known->id,
+                         sti_guid_format(known->guid, guid));
+    }
+    if (schema->metadata != NULL && (schema->metadata_hash != known->metadata_hash ||
+                                     schema->metadata_version != known->metadata_version)) {
+        return sr_reject(request, SR_NOT_PERMITTED, "the id %d has other metadata already",
+                         known->id);
+    }
+    return version_import(request, known);
+}
+
+/* Import the parsed schema with an id that the state does not have. */
+static enum sr_step new_import(struct sr_request *request)
+{
+    struct sr_state *state = request->registry->state;
+    struct sr_entry *entry = entry_of_outcome(request);
+    enum sr_step step = SR_RESPOND;
+
+    entry->id = request->id;
+    sr_metadata_copy(entry, request->schema, 0, &state->key);
+    if (request->has_guid) {
+        memcpy(entry->guid, request->guid, STI_GUID_LEN);
+        entry->stores_guid = true;
+    } else {
+        guid_choose(state, entry);
+    }
+
+    if (sr_guid_is_taken(state, entry, !sr_flag(request, "force"))) {
+        (void)sr_reject(request, SR_NOT_PERMITTED,
+                        "guid: it means another schema, or did before a permanent deletion; leave "
+                        "it out to get a new one");
+    } else if (import_id_require(request, entry)) {
+        step = version_import(request, entry);
+    }
+
+    sr_entry_release(entry);
+    return step;
+}
+
 /* The mode IMPORT: the client chooses the id, and compatibility is not checked. */
 static enum sr_step import(struct sr_request *request)
 {
@@ -473,7 +510,7 @@ static enum sr_step import(struct sr_request *request)
     struct sr_entry *known = sr_id_at(state, sr_id_seek(state, request->id), request->id);
 
     if (known != NULL && sr_entry_same_content(known, request->schema)) {
-        return version_import(request, known);
+        return known_import(request, known);
     }
 
     struct sr_plan *plan = plan_begin(request, true, 0);
@@ -491,16 +528,24 @@ static enum sr_step import(struct sr_request *request)
         return sr_reject(request, SR_NOT_PERMITTED, "the id %d means another schema already",
                          request->id);
     }
-    if (known != NULL) {
-        return version_import(request, known);
+    return known != NULL ? known_import(request, known) : new_import(request);
+}
+
+/* A request with metadata and no schema means that of the latest version.
+ * @return false if it has failed the request */
+static bool schema_inherit(struct sr_request *request)
+{
+    const struct sr_subject *subject = sr_require_subject(request, false);
+    if (subject == NULL) {
+        return false;
     }
 
-    struct sr_entry *entry = entry_of_outcome(request);
-    entry->id = request->id;
-    enum sr_step step =
-        import_id_require(request, entry) ? version_import(request, entry) : SR_RESPOND;
-    sr_entry_release(entry);
-    return step;
+    const struct sr_entry *latest = sr_version_find(subject, SR_LATEST, false)->entry;
+    struct sr_entry *schema = sr_entry_like(latest, latest->text, latest->descriptor);
+    sr_metadata_copy(schema, request->schema, 0, &request->registry->key);
+    sr_entry_release(request->schema);
+    request->schema = schema;
+    return true;
 }
 
 enum sr_step sr_register(struct sr_request *request)
@@ -511,7 +556,8 @@ enum sr_step sr_register(struct sr_request *request)
     const struct sr_version *found;
     enum sr_step step = SR_RESPOND;
 
-    if (!references_resolve(request, true)) {
+    if ((request->inherits_schema && !schema_inherit(request)) ||
+        !references_resolve(request, true)) {
         return SR_RESPOND;
     }
     if (mode == SR_IMPORT && request->id != SR_UNSET) {
@@ -585,7 +631,7 @@ enum sr_step sr_check_compatibility(struct sr_request *request)
     } else if (version != NULL && level != 0) {
         sr_plan_add(plan, &plan->compatible_with, version->entry, version->number);
     }
-    if (!sr_is_computed(request, plan)) {
+    if (!is_compared(request, plan)) {
         return SR_COMPUTE;
     }
 
@@ -595,5 +641,5 @@ enum sr_step sr_check_compatibility(struct sr_request *request)
         (void)sti_err_wrap(&err, err.code, "Invalid schema");
         return verdict_reply(request, err.msg);
     }
-    return outcome_require(request) ? verdict_reply(request, outcome->messages.data) : SR_RESPOND;
+    return outcome_require(request) ? verdict_reply(request, reasons_of(request)) : SR_RESPOND;
 }

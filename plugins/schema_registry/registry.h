@@ -80,7 +80,10 @@ struct sr_request {
     int32_t version, id;     /* SR_UNSET: none, or the latest */
     int64_t offset, limit;   /* of a list; they count down while it is written */
     struct sr_entry *schema; /* of the body */
+    bool inherits_schema;    /* the body has only metadata */
     struct sr_setting setting;
+    bool has_guid; /* in the path in place of the id, or in the body of a registration */
+    uint8_t guid[STI_GUID_LEN];
 
     /* What a step leaves. */
     int status;
@@ -91,8 +94,9 @@ struct sr_request {
 
     /* What it has achieved so far. */
     struct sr_outcome outcome;
-    bool has_changed; /* a record that removes or changes something is stored */
-    bool is_decided;  /* a record that decides is stored */
+    bool hides_reasons; /* its messages may show a subject that the client may not see */
+    bool has_changed;   /* a record that removes or changes something is stored */
+    bool is_decided;    /* a record that decides is stored */
 };
 
 /* One method of one path. */
@@ -105,6 +109,7 @@ struct sr_route {
     enum sr_step (*step)(struct sr_request *request);
     /* Runs instead of `step` once the request is decided, and leaves `reply` alone. Optional */
     enum sr_step (*tidy)(struct sr_request *request);
+    bool is_constant; /* its step reads no state, so it runs at once */
 };
 
 struct sr_queue {
@@ -189,7 +194,7 @@ struct sr_proof {
 
 /* An id that the console has asked for. */
 struct sr_asked {
-    int32_t id;
+    struct sti_schema_id id;
     uint64_t since_us; /* 0: the slot is free */
 };
 
@@ -250,7 +255,7 @@ void sr_api_request(const struct sti_http_request *http);
 void sr_api_closed(const struct sti_http_request *http);
 /* Read the body, and check the rights. @return false if the request has failed */
 bool sr_api_begin(struct sr_request *request);
-/* Does it ask for a schema by an id that the state has? That needs no sync. */
+/* Does it ask for a schema by an id or GUID that the state has? That needs no sync. */
 bool sr_api_is_known_id(struct sr_request *request);
 /* Send the response, and free the request. */
 void sr_api_end(struct sr_request *request);
@@ -284,7 +289,7 @@ bool sr_require_room(struct sr_request *request, uint64_t bytes);
 /* Give a plan to the request. @return true if request->outcome has its result already */
 bool sr_is_computed(struct sr_request *request, struct sr_plan *plan);
 
-/* ---- the steps: queries.c, registration.c, deletion.c, settings.c */
+/* ---- the steps: queries.c, schema_body.c, registration.c, deletion.c, settings.c */
 
 enum sr_step sr_get_root(struct sr_request *request);
 enum sr_step sr_get_types(struct sr_request *request);
@@ -295,8 +300,15 @@ enum sr_step sr_get_subjects(struct sr_request *request);
 enum sr_step sr_get_versions(struct sr_request *request);
 enum sr_step sr_get_version(struct sr_request *request);
 enum sr_step sr_get_referrers(struct sr_request *request);
+enum sr_step sr_get_guid_ids(struct sr_request *request);
+enum sr_step sr_get_by_metadata(struct sr_request *request);
+enum sr_step sr_get_associations(struct sr_request *request);
 
-/* The first version with this id whose subject the client may see, or NULL. Any thread, if it
+/* The entries that an id, or a GUID if that is not NULL, names: one for each `index` from 0, and
+ * then NULL. */
+struct sr_entry *sr_named_entry(const struct sr_state *state, int32_t id, const uint8_t *guid,
+                                uint32_t index);
+/* The first version with this id or GUID whose subject the client may see, or NULL. Any thread, if it
  * holds `state_mu`. */
 const struct sr_version *sr_id_visible(const struct sr_request *request);
 /* Make an entry the reply; with `version`, also its subject, number and id. Thread: as above. */

@@ -1,8 +1,6 @@
 /* services.c -- what the registry does for its own node: it validates records, and gives schemas to
  * the console. Both run on the threads of their callers, and cannot wait. If the state lacks an id,
  * they ask for a sync and are called again. They never create the topic.
- *
- *     a record: byte 0 is zero, bytes 1-4 are the schema id, big-endian; the rest is not read
  */
 #include "registry.h"
 
@@ -29,15 +27,17 @@ static int proof_check(struct sr_registry *registry, uint64_t since_us, struct s
     return rc;
 }
 
-/* The entry with this id in the subject TOPIC-FIELD, unless that version is deleted.
+/* The entry with this id or GUID in the subject TOPIC-FIELD, unless that version is deleted.
  * @locks state_mu */
-static struct sr_entry *entry_find(const struct sr_state *state, int32_t id, const char *topic,
-                                   const char *field)
+static struct sr_entry *entry_find(const struct sr_state *state, const struct sti_schema_id *id,
+                                   const char *topic, const char *field)
 {
+    const uint8_t *guid = id->has_guid ? id->guid : NULL;
     size_t len = strlen(topic);
     struct sr_entry *entry;
 
-    for (uint32_t at = sr_id_seek(state, id); (entry = sr_id_at(state, at, id)) != NULL; at++) {
+    for (uint32_t at = 0; (entry = sr_named_entry(state, (int32_t)id->number, guid, at)) != NULL;
+         at++) {
         for (uint32_t i = 0; i < entry->versions.count; i++) {
             const struct sr_version *version = entry->versions.items[i];
             const char *name = version->subject->name;
@@ -55,16 +55,16 @@ static struct sr_entry *entry_find(const struct sr_state *state, int32_t id, con
 /* The keys or the values of one batch. */
 struct field {
     const char *name;
-    bool is_checked;
-    int64_t accepted_id; /* of the previous record, or -1 */
+    bool is_key, is_checked;
+    struct sti_schema_id accepted; /* of the previous record, or the number UINT32_MAX */
 };
 
 /* The settings are those of validator_schema_id: key=topic|none and value=topic|none. */
 static int config_parse(const char *config, struct field fields[2], struct sti_err *err)
 {
     static const char *const words[] = {"key=none", "key=topic", "value=none", "value=topic"};
-    fields[0] = (struct field){.name = "key", .accepted_id = -1};
-    fields[1] = (struct field){.name = "value", .accepted_id = -1, .is_checked = true};
+    fields[0] = (struct field){.name = "key", .accepted.number = UINT32_MAX, .is_key = true};
+    fields[1] = (struct field){.name = "value", .accepted.number = UINT32_MAX, .is_checked = true};
 
     for (const char *at = config + strspn(config, " "); *at != '\0'; at += strspn(at, " ")) {
         size_t len = strcspn(at, " "), i = 0;
@@ -89,8 +89,8 @@ int sr_validator_configure(void *self, const char *config, struct sti_err *err)
     return config_parse(config, fields, err);
 }
 
-static bool is_registered(struct sr_registry *registry, int32_t id, const char *topic,
-                          const char *field)
+static bool is_registered(struct sr_registry *registry, const struct sti_schema_id *id,
+                          const char *topic, const char *field)
 {
     pthread_mutex_lock(&registry->state_mu);
     bool found = entry_find(registry->state, id, topic, field) != NULL;
@@ -99,35 +99,38 @@ static bool is_registered(struct sr_registry *registry, int32_t id, const char *
 }
 
 static int field_check(struct sr_registry *registry, struct sti_validation *batch,
-                       struct field *field, const uint8_t *data, uint32_t len, struct sti_err *err)
+                       struct field *field, const struct sti_record *record, struct sti_err *err)
 {
-    if (!field->is_checked || data == NULL) {
+    struct sti_schema_id id;
+    char name[STI_GUID_TEXT_SIZE];
+
+    if (!field->is_checked || (field->is_key ? record->key : record->value) == NULL) {
         return STI_OK;
     }
-    if (len < 5 || data[0] != 0 || data[1] > 0x7f) {
-        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                           "the %s does not begin with a zero byte and a schema id", field->name);
+    if (sti_schema_id_read(record, field->is_key, &id, err) != STI_OK) {
+        return STI_E_INVALID_ARGUMENT;
     }
 
-    int32_t id = data[1] << 24 | data[2] << 16 | data[3] << 8 | data[4];
-    if (id == field->accepted_id || is_registered(registry, id, batch->topic, field->name)) {
-        field->accepted_id = id;
+    if (sti_schema_id_equal(&id, &field->accepted) ||
+        is_registered(registry, &id, batch->topic, field->name)) {
+        field->accepted = id;
         return STI_OK;
     }
 
     int rc = proof_check(registry, batch->received_us, err);
     if (rc != STI_OK) {
         batch->retry_after_ms = rc == STI_E_THROTTLED;
-        return sti_err_wrap(err, STI_E_UNAVAILABLE, "schema id %d", id);
+        return sti_err_wrap(err, STI_E_UNAVAILABLE, "schema id %s",
+                            sti_schema_id_format(&id, name));
     }
 
     /* The sync may have ended after the first lookup. */
-    if (is_registered(registry, id, batch->topic, field->name)) {
+    if (is_registered(registry, &id, batch->topic, field->name)) {
         return STI_OK;
     }
     return sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                       "schema id %d is not registered under the subject %s-%s", id, batch->topic,
-                       field->name);
+                       "schema id %s is not registered under the subject %s-%s",
+                       sti_schema_id_format(&id, name), batch->topic, field->name);
 }
 
 int sr_validator_check(void *self, struct sti_validation *batch, struct sti_err *err)
@@ -137,9 +140,9 @@ int sr_validator_check(void *self, struct sti_validation *batch, struct sti_err 
 
     int rc = config_parse(batch->config, fields, err) == STI_OK ? STI_OK : STI_E_UNAVAILABLE;
     while (rc == STI_OK && sti_validation_next(batch, &record)) {
-        rc = field_check(self, batch, &fields[0], record.key, record.key_len, err);
+        rc = field_check(self, batch, &fields[0], &record, err);
         if (rc == STI_OK) {
-            rc = field_check(self, batch, &fields[1], record.value, record.value_len, err);
+            rc = field_check(self, batch, &fields[1], &record, err);
         }
     }
 
@@ -258,26 +261,25 @@ void sr_console_end(struct sr_registry *registry)
 
 /* Have the worker compute what the family of an id lacks, or report why it could not. */
 static int serialization_begin(struct sr_registry *registry, const struct sti_schema_query *query,
-                               struct sti_err *err)
+                               int32_t id, struct sti_err *err)
 {
     static const struct sr_route route = {.step = family_serialize};
     struct sr_request *request = &registry->console;
     int rc = sti_err_set(err, STI_E_THROTTLED, "the schema registry is converting the schema");
 
     pthread_mutex_lock(&registry->mu);
-    bool has_failed = registry->console_failed_id == (int32_t)query->id;
+    bool has_failed = registry->console_failed_id == id;
     bool may_begin = !has_failed && !registry->console_is_busy;
     if (has_failed) {
-        rc = sti_err_set(err, STI_E_INVALID_ARGUMENT, "schema %u cannot be converted: %.190s",
-                         query->id, registry->console_failure.msg);
+        rc = sti_err_set(err, STI_E_INVALID_ARGUMENT, "schema %d cannot be converted: %.190s", id,
+                         registry->console_failure.msg);
         registry->console_failed_id = SR_UNSET;
     }
     registry->console_is_busy |= may_begin;
     pthread_mutex_unlock(&registry->mu);
 
     if (may_begin) {
-        *request =
-            (struct sr_request){.registry = registry, .route = &route, .id = (int32_t)query->id};
+        *request = (struct sr_request){.registry = registry, .route = &route, .id = id};
         (void)snprintf(request->client, sizeof request->client, "%s", query->client);
         (void)sr_registry_submit(registry, request);
     }
@@ -286,14 +288,17 @@ static int serialization_begin(struct sr_registry *registry, const struct sti_sc
 
 /* When did the console begin to ask for an id? A query has no time of its own.
  * @param forget  it gets its result now, so the next query needs another sync */
-static uint64_t asked_since(struct sr_registry *registry, int32_t id, bool forget)
+static uint64_t asked_since(struct sr_registry *registry, struct sti_schema_id id, bool forget)
 {
     uint64_t now = sti_now_us(registry->host);
 
     pthread_mutex_lock(&registry->mu);
     struct sr_asked *slot = NULL, *oldest = registry->asked;
     for (struct sr_asked *at = registry->asked; at < registry->asked + SR_ASKED_IDS; at++) {
-        slot = at->id == id && at->since_us != 0 && now - at->since_us < ASKED_US_MAX ? at : slot;
+        slot = sti_schema_id_equal(&at->id, &id) && at->since_us != 0 &&
+                       now - at->since_us < ASKED_US_MAX
+                   ? at
+                   : slot;
         oldest = at->since_us < oldest->since_us ? at : oldest;
     }
     if (slot == NULL) {
@@ -313,28 +318,33 @@ static int schemas_visit(struct sr_registry *registry, const struct sti_schema_q
 {
     struct viewer viewer;
     struct family family = {.viewer = &viewer.request};
+    const struct sti_schema_id id = sti_schema_query_id(query);
+    char name[STI_GUID_TEXT_SIZE];
 
     viewer_init(&viewer, registry, &query->caller);
-    viewer.request.id = (int32_t)query->id;
+    viewer.request.id = (int32_t)id.number;
+    viewer.request.has_guid = id.has_guid;
+    memcpy(viewer.request.guid, id.guid, STI_GUID_LEN);
 
     pthread_mutex_lock(&registry->state_mu);
     struct sr_state *state = registry->state;
     const struct sr_version *version = sr_id_visible(&viewer.request);
     struct sr_entry *entry = version == NULL ? NULL : version->entry;
+    int32_t number = entry == NULL ? SR_UNSET : entry->id;
     bool is_ready = entry != NULL && family_collect(state, entry, &family) == NULL;
     char *json = is_ready ? family_dump(&family) : NULL;
     pthread_mutex_unlock(&registry->state_mu);
 
     if (entry == NULL) {
         return sti_err_set(err, STI_E_NOT_FOUND,
-                           "schema id %u is not registered under a subject that you may see",
-                           query->id);
+                           "schema id %s is not registered under a subject that you may see",
+                           sti_schema_id_format(&id, name));
     }
     if (!is_ready) {
-        return serialization_begin(registry, query, err);
+        return serialization_begin(registry, query, number, err);
     }
     if (json == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "no memory for schema %u", query->id);
+        return sti_err_set(err, STI_E_NO_MEMORY, "no memory for schema %d", number);
     }
 
     query->visit(query->arg, json);
@@ -345,7 +355,7 @@ static int schemas_visit(struct sr_registry *registry, const struct sti_schema_q
 int sr_schemas_get(void *self, const struct sti_schema_query *query, struct sti_err *err)
 {
     struct sr_registry *registry = self;
-    int32_t id = (int32_t)query->id;
+    const struct sti_schema_id id = sti_schema_query_id(query);
 
     int rc = schemas_visit(registry, query, err);
     if (rc != STI_E_NOT_FOUND) {
@@ -390,6 +400,7 @@ static json_t *version_describe(struct sr_state *state, const struct sr_version 
     const struct sr_subject *subject = version->subject;
     const struct sr_entry *entry = version->entry;
     json_t *versions = json_array(), *references = json_array();
+    char guid[STI_GUID_TEXT_SIZE];
 
     for (uint32_t i = subject->versions.count; i > 0 && json_array_size(versions) < rows_max; i--) {
         const struct sr_version *other = subject->versions.items[i - 1];
@@ -404,10 +415,11 @@ static json_t *version_describe(struct sr_state *state, const struct sr_version 
                                     json_pack("[s,s,i]", link->name, link->subject, link->version));
     }
 
-    return json_pack("{s:s,s:i,s:i,s:s%,s:s,s:o,s:o}", "type", entry->type, "version",
-                     version->number, "id", entry->id, "schema", entry->text, entry->text_len,
-                     "compatibility", sr_level_name(sr_level_of(state, subject->name)),
-                     "references", references, "versions", versions);
+    return json_pack("{s:s,s:i,s:i,s:s,s:s%,s:s,s:o,s:o}", "type", entry->type, "version",
+                     version->number, "id", entry->id, "guid", sti_guid_format(entry->guid, guid),
+                     "schema", entry->text, entry->text_len, "compatibility",
+                     sr_level_name(sr_level_of(state, subject->name)), "references", references,
+                     "versions", versions);
 }
 
 int sr_schemas_browse(void *self, const struct sti_subject_query *query, struct sti_err *err)

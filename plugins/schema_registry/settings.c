@@ -22,9 +22,12 @@ static enum sr_step effective_reply(struct sr_request *request)
 
     stored = stored != NULL ? stored : state->global.settings[kind];
     struct sr_setting setting =
-        stored != NULL ? *stored : (struct sr_setting){.normalize = SR_UNSET};
+        stored != NULL ? *stored : (struct sr_setting){.normalize = SR_UNSET, .policy = SR_UNSET};
     setting.value = kind == SR_MODE ? (int)sr_mode_of(state, request->subject)
                                     : sr_level_of(state, request->subject);
+    if (sr_is_lenient(state, request->subject)) {
+        setting.policy = SR_LENIENT;
+    }
 
     sr_buffer_setting(sr_reply(request, "{"), kind, &setting);
     return sr_reply_end(request, "}");
@@ -78,7 +81,8 @@ static enum sr_step setting_append(struct sr_request *request, const struct sr_s
         return SR_RESPOND;
     }
     if (stored != NULL && stored->value == setting->value &&
-        (kind_of(request) == SR_MODE || stored->normalize == setting->normalize)) {
+        (kind_of(request) == SR_MODE ||
+         (stored->normalize == setting->normalize && stored->policy == setting->policy))) {
         return SR_RESPOND;
     }
 
@@ -93,20 +97,21 @@ static enum sr_step setting_append(struct sr_request *request, const struct sr_s
 bool sr_read_config(struct sr_request *request, const json_t *body)
 {
     static const char *const unsupported[] = {
-        "alias",           "compatibilityGroup", "compatibilityPolicy",
-        "defaultMetadata", "overrideMetadata",   "defaultRuleSet",
-        "overrideRuleSet", "validateFields",     "validateRules"};
+        "alias",          "compatibilityGroup", "defaultMetadata", "overrideMetadata",
+        "defaultRuleSet", "overrideRuleSet",    "validateFields",  "validateRules"};
     const json_t *normalize = json_object_get(body, "normalize");
     const json_t *level = json_object_get(body, "compatibility");
+    const json_t *policy = json_object_get(body, "compatibilityPolicy");
     struct sr_setting *setting = &request->setting;
 
     for (size_t i = 0; i < sizeof unsupported / sizeof unsupported[0]; i++) {
         const json_t *value = json_object_get(body, unsupported[i]);
         if (!sr_is_empty(value) && !json_is_false(value) &&
             !sr_equal(json_string_value(value), "")) {
-            (void)sr_reject(request, SR_UNPROCESSABLE,
-                            "%s: this registry supports only compatibility and normalize",
-                            unsupported[i]);
+            (void)sr_reject(
+                request, SR_UNPROCESSABLE,
+                "%s: this registry supports only compatibility, compatibilityPolicy and normalize",
+                unsupported[i]);
             return false;
         }
     }
@@ -117,8 +122,17 @@ bool sr_read_config(struct sr_request *request, const json_t *body)
     }
     setting->normalize = json_is_boolean(normalize) ? json_is_true(normalize) : SR_UNSET;
     setting->value = sr_level_parse(sr_member_string(body, "compatibility"));
+    setting->policy = sr_policy_parse(json_string_value(policy));
 
-    if (setting->value == SR_UNSET && (!sr_is_empty(level) || setting->normalize == SR_UNSET)) {
+    if (setting->policy == SR_UNSET && !sr_is_empty(policy) &&
+        !sr_equal(json_string_value(policy), "")) {
+        (void)sr_reject(request, SR_INVALID_LEVEL,
+                        "compatibilityPolicy: expected STRICT or LENIENT");
+        return false;
+    }
+
+    bool sets_more = setting->normalize != SR_UNSET || setting->policy != SR_UNSET;
+    if (setting->value == SR_UNSET && (!sr_is_empty(level) || !sets_more)) {
         (void)sr_reject(request, SR_INVALID_LEVEL,
                         "Invalid compatibility level: expected NONE, BACKWARD, FORWARD, FULL, "
                         "BACKWARD_TRANSITIVE, FORWARD_TRANSITIVE or FULL_TRANSITIVE");
@@ -140,6 +154,10 @@ enum sr_step sr_put_config(struct sr_request *request)
     if (wanted->value != SR_UNSET) {
         setting.value = wanted->value;
         sr_buffer_string(reply, "compatibility", sr_level_name(wanted->value));
+    }
+    if (wanted->policy != SR_UNSET) {
+        setting.policy = wanted->policy;
+        sr_buffer_string(reply, "compatibilityPolicy", sr_policy_name(wanted->policy));
     }
     if (wanted->normalize != SR_UNSET) {
         setting.normalize = wanted->normalize;

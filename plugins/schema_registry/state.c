@@ -42,6 +42,13 @@ static int content_order(const void *key, const void *item)
     return a->hash != b->hash ? ORDER(a->hash, b->hash) : ORDER(a->id, b->id);
 }
 
+static int guid_order(const void *key, const void *item)
+{
+    const struct sr_entry *a = key, *b = item;
+    int order = memcmp(a->guid, b->guid, STI_GUID_LEN);
+    return order != 0 ? order : ORDER(a->id, b->id);
+}
+
 static int slot_order(const void *id, const void *deleted)
 {
     return ORDER(*(const int32_t *)id % SR_DELETED_SLOTS,
@@ -59,7 +66,7 @@ uint64_t sr_entry_cost(const struct sr_entry *entry)
 {
     uint64_t bytes = sizeof *entry + 4 * (uint64_t)ALLOCATION_BYTES + entry->text_len +
                      string_cost(entry->type) + string_cost(entry->descriptor) +
-                     string_cost(entry->unknown);
+                     string_cost(entry->unknown) + string_cost(entry->metadata);
 
     for (uint32_t i = 0; i < entry->link_count; i++) {
         const struct sr_link *link = &entry->links[i];
@@ -137,6 +144,18 @@ void sr_entry_add_link(struct sr_entry *entry, const char *name, const char *sub
         .name = sr_strdup(name), .subject = sr_strdup(subject), .version = version};
 }
 
+struct sr_entry *sr_entry_like(const struct sr_entry *like, const char *text,
+                               const char *descriptor)
+{
+    struct sr_entry *entry = sr_entry_new(like->type, text, strlen(text), descriptor);
+
+    for (uint32_t i = 0; i < like->link_count; i++) {
+        const struct sr_link *link = &like->links[i];
+        sr_entry_add_link(entry, link->name, link->subject, link->version);
+    }
+    return entry;
+}
+
 void sr_entry_seal(struct sr_entry *entry, const struct sr_hash_key *key)
 {
     uint64_t hash = sr_hash(key, 0, entry->text, entry->text_len);
@@ -167,6 +186,7 @@ void sr_entry_release(struct sr_entry *entry)
     free(entry->text);
     free(entry->descriptor);
     free(entry->unknown);
+    free(entry->metadata);
     free(entry->serialized);
     free(entry);
 }
@@ -215,6 +235,42 @@ struct sr_entry *sr_id_at(const struct sr_state *state, uint32_t position, int32
     return entry != NULL && entry->id == id ? entry : NULL;
 }
 
+uint32_t sr_guid_seek(const struct sr_state *state, const uint8_t *guid)
+{
+    struct sr_entry first = {.id = SR_UNSET};
+    memcpy(first.guid, guid, STI_GUID_LEN);
+    return sr_index_seek(&state->guids, &first, guid_order);
+}
+
+struct sr_entry *sr_guid_at(const struct sr_state *state, uint32_t position, const uint8_t *guid)
+{
+    struct sr_entry *entry = position < state->guids.count ? state->guids.items[position] : NULL;
+    return entry != NULL && memcmp(entry->guid, guid, STI_GUID_LEN) == 0 ? entry : NULL;
+}
+
+/* The descriptor does not count: it is another form of the same text. */
+bool sr_guid_is_taken(struct sr_state *state, const struct sr_entry *entry, bool also_deleted)
+{
+    const struct sr_entry *other;
+
+    for (uint32_t at = sr_guid_seek(state, entry->guid);
+         (other = sr_guid_at(state, at, entry->guid)) != NULL; at++) {
+        if (!sr_equal(other->type, entry->type) || !sr_equal(other->text, entry->text) ||
+            !sr_entry_same_links(other, entry) || other->metadata_hash != entry->metadata_hash) {
+            return true;
+        }
+    }
+
+    for (uint32_t i = 0; also_deleted && i < state->deleted.count; i++) {
+        const struct sr_deleted_id *slot = state->deleted.items[i];
+        if (memcmp(slot->guid, entry->guid, STI_GUID_LEN) == 0 &&
+            slot->checksum != sr_entry_checksum(state, entry)) {
+            return true;
+        }
+    }
+    return false;
+}
+
 struct sr_entry *sr_content_find(const struct sr_state *state, const struct sr_entry *content)
 {
     const struct sr_entry first = {.hash = content->hash, .id = SR_UNSET};
@@ -225,7 +281,9 @@ struct sr_entry *sr_content_find(const struct sr_state *state, const struct sr_e
         if (entry->hash != content->hash) {
             break;
         }
-        if (!entry->has_rules && !entry->has_metadata && sr_entry_same_content(entry, content)) {
+        if (!entry->has_rules && entry->metadata_hash == content->metadata_hash &&
+            entry->metadata_version == content->metadata_version &&
+            sr_entry_same_content(entry, content)) {
             return entry;
         }
     }
@@ -249,7 +307,9 @@ static struct sr_entry *entry_intern(struct sr_state *state, struct sr_entry *en
     struct sr_entry *other;
 
     for (; (other = sr_id_at(state, position, entry->id)) != NULL; position++) {
-        if (sr_entry_same_content(other, entry) && sr_equal(other->unknown, entry->unknown)) {
+        if (sr_entry_same_content(other, entry) && sr_equal(other->unknown, entry->unknown) &&
+            sr_equal(other->metadata, entry->metadata) &&
+            memcmp(other->guid, entry->guid, STI_GUID_LEN) == 0) {
             sr_entry_release(entry);
             return other;
         }
@@ -257,6 +317,7 @@ static struct sr_entry *entry_intern(struct sr_state *state, struct sr_entry *en
 
     sr_index_insert(&state->ids, position, entry);
     sr_index_insert(&state->contents, sr_index_seek(&state->contents, entry, content_order), entry);
+    sr_index_insert(&state->guids, sr_index_seek(&state->guids, entry, guid_order), entry);
     entry->bytes = sr_entry_cost(entry);
     entry->owner = charge(state, owner, entry->bytes);
     return entry;
@@ -268,6 +329,7 @@ static void entry_drop_if_unused(struct sr_state *state, struct sr_entry *entry)
         sr_index_remove(&state->ids, sr_id_seek(state, entry->id), entry);
         sr_index_remove(&state->contents, sr_index_seek(&state->contents, entry, content_order),
                         entry);
+        sr_index_remove(&state->guids, sr_index_seek(&state->guids, entry, guid_order), entry);
         refund(state, entry->owner, entry->bytes);
         entry->owner = NULL;
         sr_entry_release(entry);
@@ -501,6 +563,15 @@ bool sr_normalize_of(struct sr_state *state, const char *subject)
     return config != NULL && config->normalize > 0;
 }
 
+bool sr_is_lenient(struct sr_state *state, const char *subject)
+{
+    const struct sr_setting *config = setting_find(state, subject, SR_CONFIG);
+    if (config == NULL || config->policy == SR_UNSET) {
+        config = state->global.settings[SR_CONFIG];
+    }
+    return config != NULL && config->policy == SR_LENIENT;
+}
+
 /* ---- the whole state ------------------------------------------------------------------------ */
 
 struct sr_state *sr_state_new(const struct sr_hash_key *key)
@@ -556,6 +627,7 @@ void sr_state_free(struct sr_state *state)
     free(state->subjects.items);
     free(state->ids.items);
     free(state->contents.items);
+    free(state->guids.items);
     free(state->owners.items);
     free(state);
 }

@@ -10,12 +10,14 @@
 
 #include "format.h"
 #include "streamit/record_batch.h"
+#include "streamit/schema_id.h"
 #include "support.h"
 
 #define SR_TOPIC "_schemas"
 
 /* A compatibility level is a set of these. */
 enum { SR_BACKWARD = 1, SR_FORWARD = 2, SR_TRANSITIVE = 4 };
+enum sr_policy { SR_STRICT, SR_LENIENT };
 enum sr_mode { SR_READWRITE, SR_READONLY, SR_IMPORT };
 enum { SR_UNSET = -1, SR_LATEST = -1 };
 
@@ -40,10 +42,17 @@ struct sr_entry {
     size_t text_len;                /* the text of another registry may contain a zero byte */
     struct sr_link *links;
     uint32_t link_count;
-    uint64_t hash;     /* of all the above, except the id */
-    char *unknown;     /* the fields of its record that are not ours, as JSON members; or NULL */
-    bool has_rules;    /* among them is a ruleSet */
-    bool has_metadata; /* or metadata */
+    uint64_t hash;  /* of all the above, except the id */
+    char *unknown;  /* the fields of its record that are not ours, as JSON members; or NULL */
+    bool has_rules; /* among them is a ruleSet */
+
+    uint8_t guid[STI_GUID_LEN];
+    bool stores_guid; /* its record has the GUID, which may differ from the computed one */
+
+    char *metadata;           /* JSON with one spelling, or NULL */
+    bool has_metadata;        /* it is not empty */
+    int64_t metadata_version; /* its property confluent:version, or 0 */
+    uint64_t metadata_hash;   /* of the rest; 0 if that is empty */
 
     uint32_t holders;         /* the state, and each plan or request that uses it */
     struct sr_index versions; /* struct sr_version, by subject and number */
@@ -75,6 +84,7 @@ enum sr_kind { SR_CONFIG, SR_MODE, SR_DELETE_SUBJECT, SR_KIND_COUNT };
 struct sr_setting {
     int32_t value; /* a level or SR_UNSET; a mode; or the highest version that was deleted */
     int normalize; /* SR_CONFIG: true, false or SR_UNSET */
+    int policy;    /* SR_CONFIG: enum sr_policy or SR_UNSET */
     char *unknown; /* as in struct sr_entry */
     bool has_rules;
     char *key; /* as in struct sr_version */
@@ -97,7 +107,8 @@ enum { SR_DELETED_SLOTS = 4096 };
 
 struct sr_deleted_id {
     int32_t id;
-    int32_t checksum; /* sr_entry_checksum of its schema */
+    int32_t checksum;           /* sr_entry_checksum of its schema */
+    uint8_t guid[STI_GUID_LEN]; /* zero if its record has none */
 };
 
 struct sr_state {
@@ -105,6 +116,7 @@ struct sr_state {
     struct sr_index subjects; /* struct sr_subject, by name */
     struct sr_index ids;      /* struct sr_entry, by id, and then in the order of their records */
     struct sr_index contents; /* struct sr_entry, by hash */
+    struct sr_index guids;    /* struct sr_entry, by GUID and id */
     struct sr_index owners;   /* struct sr_owner, by name */
     struct sr_index deleted;  /* struct sr_deleted_id, by slot */
     struct sr_subject global;
@@ -128,7 +140,12 @@ struct sr_version *sr_link_follow(struct sr_state *state, const struct sr_link *
  * entries only if another registry has stored different texts for it. */
 uint32_t sr_id_seek(const struct sr_state *state, int32_t id);
 struct sr_entry *sr_id_at(const struct sr_state *state, uint32_t position, int32_t id);
-/* The entry with the lowest id that has this content, and neither rules nor metadata. */
+/* The same for state->guids. A GUID can have several ids. */
+uint32_t sr_guid_seek(const struct sr_state *state, const uint8_t *guid);
+struct sr_entry *sr_guid_at(const struct sr_state *state, uint32_t position, const uint8_t *guid);
+/* Does the GUID of a new entry mean another schema, or did it before a permanent deletion? */
+bool sr_guid_is_taken(struct sr_state *state, const struct sr_entry *entry, bool also_deleted);
+/* The entry with the lowest id that has this content and metadata, and no rules. */
 struct sr_entry *sr_content_find(const struct sr_state *state, const struct sr_entry *content);
 /* The content of the slot that `id` belongs to. */
 const struct sr_deleted_id *sr_deleted_find(const struct sr_state *state, int32_t id);
@@ -137,6 +154,7 @@ uint64_t sr_owner_bytes(const struct sr_state *state, const char *name);
 /* The setting that applies to a subject: its own, the global one, or the default. */
 int sr_level_of(struct sr_state *state, const char *subject);
 bool sr_normalize_of(struct sr_state *state, const char *subject);
+bool sr_is_lenient(struct sr_state *state, const char *subject);
 enum sr_mode sr_mode_of(struct sr_state *state, const char *subject);
 
 /* An entry without links and hash. The caller is its one holder. */
@@ -144,6 +162,9 @@ struct sr_entry *sr_entry_new(const char *type, const char *text, size_t text_le
                               const char *descriptor);
 void sr_entry_add_link(struct sr_entry *entry, const char *name, const char *subject,
                        int32_t version);
+/* An entry with this text, and the type and the links of `like`. */
+struct sr_entry *sr_entry_like(const struct sr_entry *like, const char *text,
+                               const char *descriptor);
 /* Compute the hash, after the last change of the content. */
 void sr_entry_seal(struct sr_entry *entry, const struct sr_hash_key *key);
 /* Drop one holder. NULL is ignored. */
@@ -170,6 +191,31 @@ void sr_deleted_put(struct sr_state *state, struct sr_deleted_id deleted);
 /* `setting` NULL removes it. */
 void sr_setting_put(struct sr_state *state, const char *name, enum sr_kind kind,
                     struct sr_setting *setting, const char *owner);
+
+/* ---- guid.c */
+
+/* Set the GUID, after the last change of the content and the metadata. `rule_set` may be NULL. */
+void sr_guid_compute(struct sr_entry *entry, const json_t *rule_set);
+/* Replace it by one that also depends on the id. */
+void sr_guid_vary(struct sr_entry *entry);
+/* Parse 32 hex digits, with or without the hyphens of a UUID. `text` may be NULL.
+ * @return false, and `guid` is unchanged, for anything else */
+bool sr_guid_parse(const char *text, uint8_t guid[STI_GUID_LEN]);
+
+/* ---- metadata.c */
+
+/* Set the metadata from a request or a record. NULL and null mean none.
+ * @param stored  keep what is not valid
+ * @return STI_OK, STI_E_INVALID_ARGUMENT */
+int sr_metadata_set(struct sr_entry *entry, json_t *metadata, bool stored,
+                    const struct sr_hash_key *key, struct sti_err *err);
+/* Take that of another entry. @param number  replaces its confluent:version, unless it is 0 */
+void sr_metadata_copy(struct sr_entry *entry, const struct sr_entry *from, int64_t number,
+                      const struct sr_hash_key *key);
+/* Does a version have the metadata of a request? A request without any fits all versions. */
+bool sr_metadata_fits(const struct sr_entry *wanted, const struct sr_version *version);
+/* Does an entry have metadata with all these properties? */
+bool sr_metadata_has(const struct sr_entry *entry, const json_t *wanted);
 
 /* ---- records.c */
 
@@ -198,9 +244,10 @@ void sr_record_deleted_id(struct sr_record *record, struct sr_deleted_id deleted
 void sr_record_continuation(struct sr_record *record, int32_t highest_id);
 void sr_record_clear(struct sr_record *record);
 
-/* Add the members that records and responses share: schemaType, references, schema, and the unknown
- * fields. `serialized` asks for that form, if the entry has it. */
+/* Add the members that records and responses share: schemaType, references, metadata, schema, and
+ * the unknown fields. `serialized` asks for that form, if the entry has it. */
 void sr_buffer_entry(struct sti_string *text, const struct sr_entry *entry, bool serialized);
+void sr_buffer_guid(struct sti_string *text, const uint8_t *guid);
 /* Add the members of a CONFIG or MODE. */
 void sr_buffer_setting(struct sti_string *text, enum sr_kind kind,
                        const struct sr_setting *setting);
@@ -208,8 +255,10 @@ void sr_buffer_setting(struct sti_string *text, enum sr_kind kind,
 /* Names, in any case. @return SR_UNSET for NULL or an unknown one */
 int sr_level_parse(const char *name);
 int sr_mode_parse(const char *name);
+int sr_policy_parse(const char *name);
 const char *sr_level_name(int level);
 const char *sr_mode_name(int mode);
+const char *sr_policy_name(int policy);
 /* A subject without the prefix ":.:" of the default context; NULL if it is in another context. */
 const char *sr_subject_unqualified(const char *name);
 

@@ -1,6 +1,8 @@
 /* worker.c -- plans, the cache of parsed schemas, and the comparisons. See worker.h. */
 #include "worker.h"
 
+#include "avro_identity.h"
+
 enum {
     SLICE_US = 100000, /* after this, the plans of other clients get their turn */
     MESSAGES_MAX = 32
@@ -9,7 +11,7 @@ enum {
 /* A schema in the cache. */
 struct sr_parsed {
     uint64_t digest, bytes;
-    uint64_t identity;               /* the hash of schema->identity; never 0 */
+    uint64_t identity;               /* see identity_compute; 0 before its first use */
     struct sr_schema *schema;        /* NULL: it is not valid */
     char *error;                     /* and this is why */
     uint32_t users;                  /* calls, and schemas that reference it */
@@ -79,6 +81,12 @@ struct sr_plan *sr_plan_new(struct sr_state *state, uint64_t serial, struct sr_e
     fingerprint_add(plan, plan->nodes[plan->schema].digest);
     fingerprint_add(plan, (uint64_t)level << 2 | (uint64_t)stored << 1 | normalize);
     return plan;
+}
+
+void sr_plan_make_lenient(struct sr_plan *plan)
+{
+    plan->is_lenient = true;
+    fingerprint_add(plan, SR_LENIENT);
 }
 
 void sr_plan_add(struct sr_plan *plan, struct sr_targets *targets, struct sr_entry *entry,
@@ -263,12 +271,9 @@ static int time_check(const struct sr_worker *worker, struct sti_err *err)
     return STI_OK;
 }
 
-static uint64_t identity_hash(const struct sr_worker *worker, const struct sr_schema *schema)
+static struct sr_budget budget_of(const struct sr_worker *worker)
 {
-    if (schema->identity == NULL) {
-        return sr_hash_string(&worker->key, 0, schema->text) | 1u;
-    }
-    return sr_hash(&worker->key, 0, schema->identity, schema->identity_len) | 1u;
+    return (struct sr_budget){.steps = SR_BUDGET_FULL.steps, .bytes = worker->call_bytes};
 }
 
 static int node_parse(struct parsing *parsing, const struct sr_node *node, uint32_t depth,
@@ -316,7 +321,6 @@ static int node_parse(struct parsing *parsing, const struct sr_node *node, uint3
         size_t bytes = parsed->schema->bytes;
         parsing->bytes -= bytes < parsing->bytes ? bytes : parsing->bytes;
         parsed->bytes += bytes;
-        parsed->identity = identity_hash(parsing->worker, parsed->schema);
     }
     return rc;
 }
@@ -368,7 +372,7 @@ static int schema_get(struct sr_worker *worker, const struct sr_plan *plan, uint
                               .plan = plan,
                               .stored = stored,
                               .normalize = normalize,
-                              .bytes = SR_BUDGET_FULL.bytes,
+                              .bytes = worker->call_bytes,
                               .err = err};
     return node_get(&parsing, node, 0, out);
 }
@@ -392,38 +396,74 @@ STI_PRINTF(2, 3) static void message_add(struct sr_outcome *outcome, const char 
     }
 }
 
+/* Set parsed->identity to a hash that is equal in schemas that are the same. */
+static int identity_compute(const struct sr_worker *worker, struct sr_parsed *parsed,
+                            struct sti_err *err)
+{
+    const struct sr_schema *schema = parsed->schema;
+    if (parsed->identity != 0) {
+        return STI_OK;
+    }
+
+    /* An Avro schema that is too complex for this is still the same as its own text. */
+    if (schema->format == &sr_avro) {
+        struct sr_budget budget = budget_of(worker);
+        uint64_t identity;
+        int rc = avro_identity(schema, parsed->references, parsed->reference_count, &worker->key,
+                               &budget, &identity, err);
+        if (rc != STI_E_RESOURCE_EXHAUSTED) {
+            parsed->identity = rc == STI_OK ? identity : 0;
+            return rc;
+        }
+    }
+
+    parsed->identity = schema->identity == NULL
+                           ? sr_hash_string(&worker->key, 0, schema->text)
+                           : sr_hash(&worker->key, 0, schema->identity, schema->identity_len);
+    parsed->identity |= 1u;
+    return STI_OK;
+}
+
 static int identity_check(struct sr_worker *worker, const struct sr_plan *plan,
-                          const struct sr_parsed *parsed, struct sr_target target,
+                          struct sr_parsed *parsed, struct sr_target target,
                           struct sr_outcome *outcome)
 {
     const struct sr_schema *schema = parsed->schema;
     uint64_t *identity = &plan->nodes[target.node].entry->identities[plan->normalize];
-    if (*identity != 0 && *identity != parsed->identity) {
-        return STI_OK;
+    int rc = identity_compute(worker, parsed, &outcome->err);
+    if (rc != STI_OK || (*identity != 0 && *identity != parsed->identity)) {
+        return rc;
     }
 
     struct sr_parsed *other;
-    int rc = schema_get(worker, plan, target.node, true, plan->normalize, &other, &outcome->err);
+    rc = schema_get(worker, plan, target.node, true, plan->normalize, &other, &outcome->err);
 
     /* What does not parse is not the same as what does. */
     if (rc != STI_OK) {
         return rc == STI_E_INVALID_ARGUMENT || rc == STI_E_RESOURCE_EXHAUSTED ? STI_OK : rc;
     }
 
-    struct sr_budget budget = SR_BUDGET_FULL;
-    rc = schema->format->same(schema, other->schema, &budget, &outcome->is_same, &outcome->err);
+    rc = identity_compute(worker, other, &outcome->err);
+    outcome->is_same = rc == STI_OK && other->identity == parsed->identity;
+    if (outcome->is_same && schema->format != &sr_avro) {
+        struct sr_budget budget = budget_of(worker);
+        rc = schema->format->same(schema, other->schema, &budget, &outcome->is_same, &outcome->err);
+    }
+
     outcome->same_label = target.label;
     *identity = other->identity;
     parsed_release(worker, other);
     return rc;
 }
 
-static int direction_check(const struct sr_schema *reader, const char *reader_name,
+static int direction_check(const struct sr_worker *worker, const struct sr_plan *plan,
+                           const struct sr_schema *reader, const char *reader_name,
                            const struct sr_schema *writer, const char *writer_name,
                            struct sr_outcome *outcome)
 {
-    struct sr_budget budget = SR_BUDGET_FULL;
+    struct sr_budget budget = budget_of(worker);
     struct sr_messages messages;
+    messages.is_lenient = plan->is_lenient;
     messages.count = 0;
     messages.reader = reader_name;
     messages.writer = writer_name;
@@ -458,10 +498,10 @@ static int compatibility_check(struct sr_worker *worker, const struct sr_plan *p
     }
 
     if (rc == STI_OK && (plan->level & SR_BACKWARD) != 0) {
-        rc = direction_check(schema, "the new schema", old->schema, name, outcome);
+        rc = direction_check(worker, plan, schema, "the new schema", old->schema, name, outcome);
     }
     if (rc == STI_OK && (plan->level & SR_FORWARD) != 0) {
-        rc = direction_check(old->schema, name, schema, "the new schema", outcome);
+        rc = direction_check(worker, plan, old->schema, name, schema, "the new schema", outcome);
     }
 
     parsed_release(worker, old);
@@ -475,7 +515,7 @@ static bool is_decided(const struct sr_plan *plan, const struct sr_outcome *outc
 }
 
 static int comparison_run(struct sr_worker *worker, const struct sr_plan *plan,
-                          const struct sr_parsed *parsed, struct sr_outcome *outcome)
+                          struct sr_parsed *parsed, struct sr_outcome *outcome)
 {
     uint32_t index = outcome->cursor++;
     if (index < plan->same_as.count) {

@@ -44,6 +44,7 @@ struct sr_plan {
     uint32_t schema;        /* the node that the request is about */
     bool stored, normalize; /* how it is parsed: see struct sr_input */
     int level;              /* SR_BACKWARD, SR_FORWARD or both */
+    bool is_lenient;
     struct sr_targets same_as, compatible_with;
 };
 
@@ -66,6 +67,8 @@ struct sr_outcome {
 /* @param serial  differs from that of each earlier plan, and is not 0 */
 struct sr_plan *sr_plan_new(struct sr_state *state, uint64_t serial, struct sr_entry *schema,
                             bool stored, bool normalize, int level);
+/* Let its comparisons follow compatibilityPolicy=LENIENT. */
+void sr_plan_make_lenient(struct sr_plan *plan);
 /* Add to plan->same_as or plan->compatible_with. The worker keeps that order. */
 void sr_plan_add(struct sr_plan *plan, struct sr_targets *targets, struct sr_entry *entry,
                  int32_t label);
@@ -81,6 +84,7 @@ struct sr_worker {
     struct sr_parsed *oldest, *newest; /* what no call and no other schema uses */
     _Atomic uint64_t bytes, bytes_max; /* of the cache; any thread */
     atomic_bool is_cancelled;          /* any thread */
+    uint64_t call_bytes;               /* the budget of one call of a format; constant */
     uint64_t deadline_us;
     struct sti_metric *parses;
 };

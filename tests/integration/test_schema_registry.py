@@ -10,7 +10,7 @@ import harness
 import kafka_wire
 from kafka_wire import Error
 from record_batch import Record
-from registry_case import CONTENT_TYPE, Api, instances, record
+from registry_case import CONTENT_TYPE, Api, guid_of, instances, record
 from schema_registry import framed
 from secured_node import DENIED, PASSWORD, SecuredNodeCase, records, rule
 from small_disks import DiskTest
@@ -45,6 +45,14 @@ class RegistryCase(harness.TestCase):
     def topics(self):
         return self.cli(self.host, "topic", "list", "--json").out
 
+    def foreign(self, rows):
+        """Write the topic as another registry would."""
+        self.cli(self.host, "topic", "create", "_schemas", "--partitions", 1, "--config", "cleanup.policy=compact")
+        with grpc_client.Client(self.host) as client:
+            for start in range(0, len(rows), 2000):
+                batch = [Record(key=key, value=value) for key, value in rows[start : start + 2000]]
+                self.assertEqual(client.produce("_schemas", 0, batch).error.code, 0)
+
     def stored(self):
         with grpc_client.Client(self.host) as client:
             rows = client.read("_schemas", 0, sparse=True)
@@ -55,7 +63,8 @@ class Schemas(RegistryCase):
     def test_versions_ids_and_lists(self):
         api = self.begin()
         self.assertNotIn("_schemas", self.topics())
-        self.assertEqual(api.code("GET", "/associations/resources/-/t"), 404)
+        self.assertEqual(api.get("/associations/resources/-/t?resourceType=topic&associationType=value"), [])
+        self.assertNotIn("_schemas", self.topics())
         self.assertEqual(api.get("/subjects"), [])
         self.assertIn("_schemas", self.topics())
 
@@ -69,7 +78,7 @@ class Schemas(RegistryCase):
             self.assertEqual(api.get("/subjects?subjectPrefix=t-&offset=1&limit=5"), ["t-value"])
             self.assertEqual(api.get("/subjects?subjectPrefix=:*:&limit=1"), ["a/b"])
             self.assertEqual(api.get(f"/subjects/t-value/versions?limit={1 - 2**63}"), [1, 2])
-            self.assertEqual(api.get("/schemas/ids/3"), {"schema": '"string"'})
+            self.assertEqual(api.get("/schemas/ids/3"), {"schema": '"string"', "guid": guid_of(b'"string"')})
             self.assertEqual(api.get("/schemas/ids/2/schema"), json.loads(V2))
             self.assertEqual(api.get("/subjects/t-value/versions/1/schema"), json.loads(V1))
             self.assertEqual(api.get("/schemas/ids/2/subjects"), ["a/b", "t-value"])
@@ -113,7 +122,10 @@ class Schemas(RegistryCase):
             (42201, "POST", "/subjects/s/versions", {"schema": V2, "references": [7]}),
             (42201, "POST", "/subjects/s/versions", {"schema": V2, "version": 5}),
             (42201, "POST", "/subjects/s/versions", {"schema": V2, "ruleSet": rules}),
-            (42201, "POST", "/subjects/s/versions", {"schema": V2, "metadata": {"properties": {"a": "b"}}}),
+            (42201, "POST", "/subjects/s/versions", {"schema": V2, "metadata": {"properties": {"a": []}, "tags": 5}}),
+            (422, "POST", "/subjects/s/versions", {"schema": V2, "guid": "abc"}),
+            (40403, "GET", "/schemas/guids/abc", None),
+            (42203, "PUT", "/config", {"compatibilityPolicy": "LOOSE"}),
             (42205, "POST", "/subjects/s/versions", {"schema": V2, "id": 7}),
             (42208, "POST", "/subjects/:.other:s/versions", {"schema": V1}),
             (42208, "POST", "/subjects/a%01/versions", {"schema": V1}),
@@ -389,14 +401,6 @@ def other_record(keytype, subject, value):
 
 
 class Topic(RegistryCase):
-    def foreign(self, rows):
-        """Write the topic as another registry would."""
-        self.cli(self.host, "topic", "create", "_schemas", "--partitions", 1, "--config", "cleanup.policy=compact")
-        with grpc_client.Client(self.host) as client:
-            for start in range(0, len(rows), 2000):
-                batch = [Record(key=key, value=value) for key, value in rows[start : start + 2000]]
-                self.assertEqual(client.produce("_schemas", 0, batch).error.code, 0)
-
     def doctor(self):
         return self.cli(self.host, "doctor", status=None).out
 
@@ -537,7 +541,7 @@ class Topic(RegistryCase):
 
         self.assertEqual(api.get("/subjects"), ["broken", "loop", "ruled", "s", "xml"])
         self.assertEqual(api.get("/subjects?deletedOnly=true"), ["gone"])
-        self.assertEqual(api.get("/schemas/ids/11"), {"schema": V1, "guid": "abc"})
+        self.assertEqual(api.get("/schemas/ids/11"), {"schema": V1, "guid": guid_of(V1.encode())})
         self.assertEqual(api.get("/schemas/ids/14")["schema"], "{not a schema")
         self.assertEqual(api.get("/schemas/ids/16")["ruleSet"], rules)
         self.assertEqual(api.get("/schemas/ids/17?format=serialized")["schema"], "x")

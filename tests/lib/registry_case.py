@@ -1,8 +1,10 @@
 """A client of the plugin schema_registry, and the configuration of a node that has it."""
 
 import base64
+import hashlib
 import http.client
 import json
+import uuid
 
 import harness
 
@@ -26,6 +28,11 @@ def record(name="R", doc=None, /, **fields):
         for key, value in fields.items()
     ]
     return json.dumps({"type": "record", "name": name, **({"doc": doc} if doc else {}), "fields": rows})
+
+
+def guid_of(*parts):
+    """The GUID that Confluent's registry computes from these bytes."""
+    return str(uuid.UUID(bytes=hashlib.md5(b"".join(parts)).digest()))
 
 
 class Api:

@@ -96,6 +96,8 @@ def write_on(case, node, written):
     with Api(node) as api:
         changed = MONEY.replace("int64", "string")
         case.assertEqual(api.refusal("money", changed, schemaType="PROTOBUF")["error_code"], 409)
+        for row in api.get("/schemas?deleted=true"):  # 0.6.0 has stored no GUIDs
+            case.assertEqual(api.get(f"/schemas/guids/{row['guid']}/ids"), [{"context": ".", "id": row["id"]}])
         case.assertGreater(api.register("later", record("Later")), written["highest_id"])
         written["schemas"] = _schemas(api)
 
