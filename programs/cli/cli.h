@@ -135,7 +135,7 @@ extern const struct cli_command cli_create_topic, cli_alter_topic, cli_describe_
     cli_quota_set, cli_quota_remove, cli_quota_list, cli_copy, cli_list_transactions,
     cli_describe_transaction, cli_abort_transaction, cli_upload, cli_list_remote, cli_verify_remote,
     cli_restore_topic, cli_reload, cli_plugin_list, cli_clients, cli_schema_list,
-    cli_schema_describe, cli_schema_create, cli_schema_check, cli_schema_delete;
+    cli_schema_describe, cli_schema_create, cli_schema_check, cli_schema_alter, cli_schema_delete;
 
 extern const struct cli_command cli_list_failed, cli_retry_failed, cli_discard_failed;
 

@@ -1,7 +1,8 @@
-/* cmd_schemas.c -- `schema list`, `describe`, `create`, `check` and `delete`.
+/* cmd_schemas.c -- `schema list`, `describe`, `create`, `check`, `alter` and `delete`.
  *
  * They use only Confluent's REST API, so they work with the cluster's own registry and with others.
  */
+#include <ctype.h>
 #include <errno.h>
 #include <fnmatch.h>
 #include <stdlib.h>
@@ -11,9 +12,25 @@
 #include "lib/base/xalloc.h"
 #include "streamit/text.h"
 
-enum { OPT_QUIET = CLI_OPT_OWN, OPT_VERSION, OPT_FILE, OPT_TYPE, OPT_REFERENCE, OPT_PERMANENT };
-enum { FILE_BYTES_MAX = 4 << 20, PATH_SIZE = 96 };
-enum { SUBJECT_SOFT_DELETED = 40404, VERSION_SOFT_DELETED = 40406 }; /* error codes of the API */
+enum {
+    OPT_QUIET = CLI_OPT_OWN,
+    OPT_VERSION,
+    OPT_FILE,
+    OPT_TYPE,
+    OPT_REFERENCE,
+    OPT_PERMANENT,
+    OPT_DEFAULTS,
+    OPT_FORCE,
+    OPT_LEVEL,
+    OPT_POLICY,
+    OPT_MODE
+};
+enum { FILE_BYTES_MAX = 4 << 20, PATH_SIZE = 96, WORD_SIZE = 24 };
+/* Error codes of the API. */
+enum { SUBJECT_NOT_FOUND = 40401, SUBJECT_SOFT_DELETED = 40404, VERSION_SOFT_DELETED = 40406 };
+
+#define LEVELS                                                                                     \
+    "none, backward, backward_transitive, forward, forward_transitive, full, full_transitive"
 
 static const struct schema_type {
     const char *name, *suffix;
@@ -26,12 +43,13 @@ struct job {
     const struct registry_module *module;
     struct registry *registry;
 
-    const char *subject; /* for `list`: the pattern, or NULL */
+    const char *subject; /* for `list`: the pattern; NULL with --defaults */
     char version[16];    /* a number, "latest", or "" */
     const char *file, *type;
     json_t *references;
     json_t *schema; /* the body of a request, from the three above */
-    bool is_quiet, is_permanent;
+    char level[WORD_SIZE], policy[WORD_SIZE], mode[WORD_SIZE]; /* in upper case, or "" */
+    bool is_quiet, is_permanent, is_forced, wants_defaults;
 
     /* Of the last request. */
     json_t *response;
@@ -156,6 +174,106 @@ static int list_run(struct job *job)
     return rc == STI_OK ? CLI_OK : failure(job, rc);
 }
 
+/* ---- alter ---- */
+
+/* Send a request about the "config" or the "mode" of the subject, or about the global one. */
+static int setting_request(struct job *job, const char *method, const char *kind, const char *query,
+                           const json_t *body)
+{
+    char path[PATH_SIZE];
+    (void)snprintf(path, sizeof path, "%s%s%s", kind, job->subject != NULL ? "/*" : "", query);
+    return request(job, method, path, job->subject, body);
+}
+
+/* Add the settings that apply to `result`. One that the registry does not tell is null.
+ * @return the result of the request for the level */
+static int settings_add(struct job *job, json_t *result)
+{
+    (void)setting_request(job, NULL, "mode", "?defaultToGlobal=true", NULL);
+    json_t *mode = json_string(text_of(job->response, "mode", NULL));
+
+    int rc = setting_request(job, NULL, "config", "?defaultToGlobal=true", NULL);
+    const char *level = text_of(job->response, "compatibilityLevel", NULL);
+    const char *policy =
+        level == NULL ? NULL : text_of(job->response, "compatibilityPolicy", "STRICT");
+    json_object_update_new(result, json_pack("{s:s?,s:s?,s:o?}", "compatibility", level, "policy",
+                                             policy, "mode", mode));
+    return rc == STI_OK && level == NULL ? unexpected(job) : rc;
+}
+
+static int settings_run(struct job *job)
+{
+    json_t *result =
+        json_pack("{s:o?}", "name", job->subject != NULL ? cli_json_name(job->subject) : NULL);
+
+    int rc = settings_add(job, result);
+    if (rc == STI_OK && job->cli->json) {
+        cli_print_json(json_incref(result));
+    } else if (rc == STI_OK) {
+        cli_line(stdout, "%s: compatibility %s, policy %s, mode %s",
+                 text_of(result, "name", "defaults"), text_of(result, "compatibility", ""),
+                 text_of(result, "policy", ""), text_of(result, "mode", "unknown"));
+    }
+
+    json_decref(result);
+    return rc == STI_OK ? CLI_OK : failure(job, rc);
+}
+
+/* A subject without a setting of its own has the default already. */
+static int setting_remove(struct job *job, const char *kind)
+{
+    int rc = setting_request(job, "DELETE", kind, "", NULL);
+    return number_of(job->response, "error_code") == SUBJECT_NOT_FOUND ? STI_OK : rc;
+}
+
+static int mode_change(struct job *job)
+{
+    if (strcmp(job->mode, "DEFAULT") == 0) {
+        return setting_remove(job, "mode");
+    }
+
+    json_t *body = json_pack("{s:s}", "mode", job->mode);
+    int rc = setting_request(job, "PUT", "mode", job->is_forced ? "?force=true" : "", body);
+    json_decref(body);
+    return rc;
+}
+
+static int config_change(struct job *job)
+{
+    bool resets = strcmp(job->level, "DEFAULT") == 0;
+    json_t *body = json_pack("{s:s*,s:s*}", "compatibility",
+                             job->level[0] != '\0' && !resets ? job->level : NULL,
+                             "compatibilityPolicy", job->policy[0] != '\0' ? job->policy : NULL);
+
+    int rc = resets ? setting_remove(job, "config") : STI_OK;
+    if (rc == STI_OK && json_object_size(body) > 0) {
+        rc = setting_request(job, "PUT", "config", "", body);
+    }
+    json_decref(body);
+    return rc;
+}
+
+/* A read-only subject takes no level, so that mode begins last and ends first. */
+static int alter_run(struct job *job)
+{
+    bool closes = strcmp(job->mode, "READONLY") == 0;
+
+    int rc = job->mode[0] != '\0' && !closes ? mode_change(job) : STI_OK;
+    if (rc == STI_OK) {
+        rc = config_change(job);
+    }
+    if (rc == STI_OK && closes) {
+        rc = mode_change(job);
+    }
+
+    if (rc != STI_OK && strstr(text_of(job->response, "message", ""), "force=true") != NULL) {
+        cli_line(stderr, "error: %s: there are schemas already: add --force to import anyway",
+                 sti_status_name(rc));
+        return CLI_FAILED;
+    }
+    return rc == STI_OK ? settings_run(job) : failure(job, rc);
+}
+
 /* ---- describe ---- */
 
 /* Print a schema line by line. JSON is indented, unless that could change one of its numbers. */
@@ -187,6 +305,18 @@ static void description_print(const json_t *result)
     cli_line(stdout, "subject %s, version %lld, id %lld, %s, compatibility %s",
              text_of(result, "name", ""), number_of(result, "version"), number_of(result, "id"),
              text_of(result, "type", ""), text_of(result, "compatibility", "unknown"));
+
+    if (text_of(result, "guid", NULL) != NULL) {
+        cli_line(stdout, "guid: %s", text_of(result, "guid", ""));
+    }
+    cli_line(stdout, "policy %s, mode %s", text_of(result, "policy", "unknown"),
+             text_of(result, "mode", "unknown"));
+
+    char *metadata = json_dumps(json_object_get(result, "metadata"), JSON_COMPACT);
+    if (metadata != NULL) {
+        cli_line(stdout, "metadata: %s", metadata);
+    }
+    free(metadata);
 
     fputs("versions:", stdout);
     for (size_t i = 0; i < json_array_size(versions); i++) {
@@ -222,17 +352,18 @@ static int describe_run(struct job *job)
         return failure(job, rc);
     }
 
-    /* Another registry may refuse to tell the level. The rest is still worth printing. */
-    (void)request(job, NULL, "config/*?defaultToGlobal=true", job->subject, NULL);
-
     json_t *references = json_object_get(found, "references");
-    json_t *result =
-        json_pack("{s:o,s:s,s:I,s:I,s:o?,s:s?,s:o,s:s}", "name", cli_json_name(job->subject),
-                  "type", text_of(found, "schemaType", "AVRO"), "version",
-                  number_of(found, "version"), "id", number_of(found, "id"), "versions", versions,
-                  "compatibility", text_of(job->response, "compatibilityLevel", NULL), "references",
-                  json_is_array(references) ? json_incref(references) : json_array(), "schema",
-                  text_of(found, "schema", ""));
+    json_t *result = json_pack(
+        "{s:o,s:s,s:I,s:I,s:s?,s:o?,s:o,s:O?,s:s}", "name", cli_json_name(job->subject), "type",
+        text_of(found, "schemaType", "AVRO"), "version", number_of(found, "version"), "id",
+        number_of(found, "id"), "guid", text_of(found, "guid", NULL), "versions", versions,
+        "references", json_is_array(references) ? json_incref(references) : json_array(),
+        "metadata", json_object_get(found, "metadata"), "schema", text_of(found, "schema", ""));
+
+    /* Another registry may refuse to tell the settings. The rest is still worth printing. */
+    if (!job->is_quiet || job->cli->json) {
+        (void)settings_add(job, result);
+    }
 
     if (job->cli->json) {
         cli_print_json(json_incref(result));
@@ -465,6 +596,27 @@ static bool reference_take(struct job *job, const char *text)
     return true;
 }
 
+/* Take one of the words in `choices`, which are separated by ", ". */
+static bool word_take(struct job *job, const char *option, const char *choices, const char *text,
+                      char word[WORD_SIZE])
+{
+    size_t len = strlen(text);
+
+    for (const char *at = choices; *at != '\0'; at += strspn(at, ", ")) {
+        size_t choice_len = strcspn(at, ",");
+        if (choice_len == len && strncasecmp(at, text, len) == 0) {
+            for (size_t i = 0; i <= len; i++) {
+                word[i] = (char)toupper((unsigned char)text[i]);
+            }
+            return true;
+        }
+        at += choice_len;
+    }
+
+    (void)cli_usage(job->cli, "--%s: expected one of %s", option, choices);
+    return false;
+}
+
 static bool option_take(struct job *job, int option, const char *value)
 {
     switch (option) {
@@ -472,6 +624,16 @@ static bool option_take(struct job *job, int option, const char *value)
         return job->is_quiet = true;
     case OPT_PERMANENT:
         return job->is_permanent = true;
+    case OPT_DEFAULTS:
+        return job->wants_defaults = true;
+    case OPT_FORCE:
+        return job->is_forced = true;
+    case OPT_LEVEL:
+        return word_take(job, "compatibility", LEVELS ", default", value, job->level);
+    case OPT_POLICY:
+        return word_take(job, "policy", "strict, lenient", value, job->policy);
+    case OPT_MODE:
+        return word_take(job, "mode", "readwrite, readonly, import, default", value, job->mode);
     case OPT_VERSION:
         return version_take(job, value);
     case OPT_REFERENCE:
@@ -509,6 +671,19 @@ static int job_prepare(struct job *job)
 
     if (cli->command == &cli_schema_list) {
         return CLI_OK;
+    }
+    if (cli->command == &cli_schema_alter && job->level[0] == '\0' && job->policy[0] == '\0' &&
+        job->mode[0] == '\0') {
+        return cli_usage(cli, "expected --compatibility, --policy or --mode");
+    }
+    if (job->is_forced && strcmp(job->mode, "IMPORT") != 0) {
+        return cli_usage(cli, "--force needs --mode import");
+    }
+    if (job->wants_defaults) {
+        bool names_schema = subject != NULL || job->version[0] != '\0' || job->is_quiet;
+        return names_schema
+                   ? cli_usage(cli, "--defaults takes the place of a subject and its version")
+                   : CLI_OK;
     }
     if (subject == NULL || subject[0] == '\0') {
         return cli_usage(cli, "the name of the subject is missing");
@@ -559,7 +734,10 @@ static int job_run(struct job *job)
         return list_run(job);
     }
     if (command == &cli_schema_describe) {
-        return describe_run(job);
+        return job->wants_defaults ? settings_run(job) : describe_run(job);
+    }
+    if (command == &cli_schema_alter) {
+        return alter_run(job);
     }
     if (command == &cli_schema_create) {
         return create_run(job);
@@ -618,11 +796,12 @@ static const struct cli_option describe_options[] = {
     SUBJECT_ARGUMENT,
     {"version", "V", OPT_VERSION, "a number, or latest (default)"},
     {"quiet", NULL, OPT_QUIET, "print only the schema"},
+    {"defaults", NULL, OPT_DEFAULTS, "instead of a subject: the settings of all subjects"},
     REGISTRY_OPTIONS,
     {0},
 };
 const struct cli_command cli_schema_describe = {
-    "schema describe", "show a version of a subject",
+    "schema describe", "show a version of a subject, with its GUID and settings",
     "Example:\n"
     "  streamit schema describe orders-value --version 1\n",
     run, describe_options};
@@ -652,6 +831,25 @@ const struct cli_command cli_schema_check = {
     "Example:\n"
     "  streamit schema check orders-value --file order.avsc\n",
     run, file_options};
+
+static const struct cli_option alter_options[] = {
+    SUBJECT_ARGUMENT,
+    {"defaults", NULL, OPT_DEFAULTS,
+     "instead of a subject: all subjects that do not set a value themselves"},
+    {"compatibility", "LEVEL", OPT_LEVEL, LEVELS "; or default, which also resets the policy"},
+    {"policy", "POLICY", OPT_POLICY,
+     "strict; or lenient, which lets any JSON Schema gain and lose optional properties"},
+    {"mode", "MODE", OPT_MODE, "readwrite, readonly, import or default"},
+    {"force", NULL, OPT_FORCE, "begin the mode import although there are schemas"},
+    REGISTRY_OPTIONS,
+    {0},
+};
+const struct cli_command cli_schema_alter = {
+    "schema alter", "set the compatibility level or the mode of a subject",
+    "The subject need not have a schema yet. The command prints the settings that now apply.\n\n"
+    "Example:\n"
+    "  streamit schema alter orders-value --compatibility full\n",
+    run, alter_options};
 
 static const struct cli_option delete_options[] = {
     SUBJECT_ARGUMENT,

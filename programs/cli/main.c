@@ -34,6 +34,7 @@ const struct cli_entry cli_commands[] = {
     {&cli_schema_describe, NULL},
     {&cli_schema_create, NULL},
     {&cli_schema_check, NULL},
+    {&cli_schema_alter, NULL},
     {&cli_schema_delete, NULL},
     {&cli_list_groups, "Consumer groups and queue groups"},
     {&cli_describe_group, NULL},
@@ -147,27 +148,18 @@ static void signals_init(void)
 /* True if the command changes data, and has no list of topics or groups. */
 static bool changes_one_target(const struct cli_command *command)
 {
-    static const struct cli_command *const changing[] = {&cli_create_topic,
-                                                         &cli_alter_topic,
-                                                         &cli_delete_records,
-                                                         &cli_release_topic,
-                                                         &cli_restore_topic,
-                                                         &cli_upload,
-                                                         &cli_produce,
-                                                         &cli_copy,
-                                                         &cli_alter_group,
-                                                         &cli_reset_offsets,
-                                                         &cli_retry_failed,
-                                                         &cli_discard_failed,
-                                                         &cli_delete_group,
-                                                         &cli_abort_transaction,
-                                                         &cli_reassign,
-                                                         &cli_elect_leaders,
-                                                         &cli_quota_set,
-                                                         &cli_quota_remove,
-                                                         &cli_schema_create,
-                                                         &cli_schema_delete,
-                                                         NULL};
+    static const struct cli_command *const changing[] = {
+        &cli_create_topic,   &cli_alter_topic,
+        &cli_delete_records, &cli_release_topic,
+        &cli_restore_topic,  &cli_upload,
+        &cli_produce,        &cli_copy,
+        &cli_alter_group,    &cli_reset_offsets,
+        &cli_retry_failed,   &cli_discard_failed,
+        &cli_delete_group,   &cli_abort_transaction,
+        &cli_reassign,       &cli_elect_leaders,
+        &cli_quota_set,      &cli_quota_remove,
+        &cli_schema_create,  &cli_schema_alter,
+        &cli_schema_delete,  NULL};
 
     for (size_t i = 0; changing[i] != NULL; i++) {
         if (changing[i] == command) {

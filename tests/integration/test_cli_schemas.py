@@ -8,7 +8,7 @@ import subprocess
 from pathlib import Path
 
 import harness
-from registry_case import instances, record
+from registry_case import guid_of, instances, record
 from schema_registry import framed
 from secured_node import SecuredNodeCase, rule
 
@@ -51,9 +51,12 @@ class Commands(harness.TestCase):
         self.assertEqual(completion.out, "t-value\n")
 
         shown = self.schema("describe", "t-value", "--version", 1, "--json").json
+        guid = guid_of(shown["schema"].encode())
         self.assertEqual(json.loads(shown.pop("schema")), json.loads(V1))
         more = {"version": 1, "id": 1, "versions": [1, 2], "compatibility": "BACKWARD", "references": []}
+        more |= {"guid": guid, "metadata": None, "policy": "STRICT", "mode": "READWRITE"}
         self.assertEqual(shown, second | more)
+        self.assertIn(f"guid: {guid}\n", self.schema("describe", "t-value", "--version", 1).out)
         self.assertEqual(self.schema("describe", "t-value", "--quiet").json, json.loads(V2))
 
         bad = self.file("bad.avsc", record(a="int", amount="int"))
@@ -80,6 +83,36 @@ class Commands(harness.TestCase):
         ):
             self.schema(*args, status=2)
         self.error(self.schema("create", "s", "--file", self.file("x.avsc", "{"), status=1), "INVALID_ARGUMENT")
+
+    def test_levels_and_modes(self):
+        self.begin()
+        self.create("a/b", "r.avsc", V1)
+
+        def alter(*args):
+            shown = self.schema("alter", *args, "--json").json
+            return shown["compatibility"], shown["policy"], shown["mode"]
+
+        self.assertEqual(alter("--defaults", "--compatibility", "full"), ("FULL", "STRICT", "READWRITE"))
+        self.assertEqual(alter("a/b", "--policy", "lenient", "--mode", "readonly"), ("FULL", "LENIENT", "READONLY"))
+        self.assertIn("READONLY", self.schema("alter", "a/b", "--compatibility", "none", status=1).err)
+        self.assertEqual(alter("a/b", "--compatibility", "NONE", "--mode", "default"), ("NONE", "LENIENT", "READWRITE"))
+        self.assertEqual(self.create("a/b", "r.avsc", record(a="string"))["version"], 2)
+
+        self.assertIn("--force", self.schema("alter", "a/b", "--mode", "import", status=1).err)
+        self.assertEqual(alter("a/b", "--mode", "import", "--force")[2], "IMPORT")
+        for _ in range(2):
+            self.assertEqual(alter("a/b", "--compatibility", "default"), ("FULL", "STRICT", "IMPORT"))
+        shown = self.schema("describe", "--defaults").out
+        self.assertEqual(shown, "defaults: compatibility FULL, policy STRICT, mode READWRITE\n")
+
+        for args in (
+            ("s",),
+            ("--mode", "readonly"),
+            ("s", "--defaults", "--mode", "readonly"),
+            ("s", "--compatibility", "back"),
+            ("s", "--mode", "readonly", "--force"),
+        ):
+            self.schema("alter", *args, status=2)
 
     def test_records_are_encoded_and_decoded_without_an_option(self):
         self.begin()
