@@ -16,7 +16,7 @@
 #include <unistd.h>
 
 /* Lower a limit. One that is already lower stays. */
-static void limit_set(__typeof__(RLIMIT_AS) resource, rlim_t soft, rlim_t hard)
+static void limit_set(__rlimit_resource_t resource, rlim_t soft, rlim_t hard)
 {
     struct rlimit limit = {0};
     (void)getrlimit(resource, &limit);

@@ -19,7 +19,7 @@ extern "C" {
 
 enum { STI_CHILD_PATH_SIZE = 4096 };
 
-/* All zero: it does not run. */
+/* All zero: it does not run. Frozen. */
 struct sti_child {
     int pid;
     int fd;

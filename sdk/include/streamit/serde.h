@@ -35,7 +35,7 @@ extern "C" {
 
 /* ---- decoding */
 
-/* A key or value. Its texts end with a zero byte. */
+/* A key or value. Its texts end with a zero byte. Frozen. */
 struct sti_serde_part {
     const uint8_t *data; /* the stored bytes; NULL: null */
     const char *json;    /* one line; NULL: it has no schema, or has an `error` */
@@ -53,7 +53,7 @@ struct sti_serde_part {
     int32_t status;
 };
 
-/* A record that has matched. It is borrowed during `visit`. */
+/* A record that has matched. It is borrowed during `visit`. Frozen. */
 struct sti_serde_row {
     int64_t offset, timestamp;
     /* With STI_SERDE_LINES: what `streamit consume --format json` prints, with its newline. */
@@ -116,7 +116,7 @@ struct sti_serde_decode {
 
 /* ---- encoding */
 
-/* A key or value to encode. Of a JSON Schema, only the `type` at its top is checked. */
+/* A key or value to encode. Of a JSON Schema, only the `type` at its top is checked. Frozen. */
 struct sti_serde_value {
     uint32_t schema_id;
     bool is_key;         /* a key such as order-17 may be a string without its quotes */
