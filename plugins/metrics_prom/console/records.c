@@ -38,8 +38,9 @@ enum {
     LINES_BYTES = 256 << 10, /* of the lines of a step; the last one may exceed it */
     DECODED_BYTES = 4 << 20, /* of the JSON of a whole key or value */
     STEP_US = 25000,
-    STEP_BYTES = 8 << 20,                 /* of stored batches */
-    FETCH_BYTES = 1 << 20,                /* one batch may be larger, up to the topic's limit */
+    DECODED_STEPS = 4,     /* a step is so many times longer if streamit.serde arranges the turns */
+    STEP_BYTES = 8 << 20,  /* of stored batches */
+    FETCH_BYTES = 1 << 20, /* one batch may be larger, up to the topic's limit */
     INFLATED_BYTES = STI_BATCH_SMALL_MAX, /* a batch that decompresses to more is skipped */
     TEXT_BYTES = 256 /* of a text to find; it bounds the worst case of memmem */
 };
@@ -140,7 +141,8 @@ static bool is_over(const struct records *work)
     }
 
     bool has_advanced = work->next > work->from;
-    return has_advanced && (work->bytes >= STEP_BYTES || used_us(work) >= STEP_US);
+    uint64_t steps = work->decode.struct_size > 0 ? DECODED_STEPS : 1;
+    return has_advanced && (work->bytes >= steps * STEP_BYTES || used_us(work) >= steps * STEP_US);
 }
 
 /* It takes over `row`. */
