@@ -14,6 +14,7 @@ struct choice {
     struct schema_lookup *lookup;
     char validator[128]; /* the setting of the topic */
     enum rank rank;
+    unsigned count; /* of instances */
     bool is_own;
     int status;
     struct sti_err *err;
@@ -55,6 +56,7 @@ static void instance_choose(void *arg, const struct sti_binding *binding)
         rank = RANK_VALIDATOR;
     }
 
+    choice->count++;
     if (rank > choice->rank) {
         choice->lookup->instance = binding->name;
         choice->rank = rank;
@@ -85,13 +87,13 @@ int schema_lookup_init(struct schema_lookup *lookup, const struct sti_host *host
         return sti_err_set(err, STI_E_UNAVAILABLE, "the node is starting or stopping");
     }
 
-    if (topic != NULL && host->provider_count(host->ctx, STI_SCHEMAS_ID) > 1) {
+    /* Describing the topic counts as a request, so it is done only if there is a choice. */
+    host->each(host->ctx, STI_SCHEMAS_ID, instance_choose, &choice);
+    if (topic != NULL && choice.count > 1) {
         host->each(host->ctx, STI_BROKER_ID, validator_find, &choice);
-    }
-    if (choice.status == STI_OK) {
         host->each(host->ctx, STI_SCHEMAS_ID, instance_choose, &choice);
     }
-    if (lookup->instance != NULL && !choice.is_own) {
+    if (choice.status == STI_OK && lookup->instance != NULL && !choice.is_own) {
         host->each(host->ctx, STI_BROKER_ID, operator_check, &choice);
     }
     return choice.status;

@@ -11,3 +11,6 @@ set_target_properties(serde_worker PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${STREAM
 add_custom_command(TARGET serde_worker POST_BUILD COMMAND chmod go-w "$<TARGET_FILE:serde_worker>" VERBATIM)
 add_dependencies(serde serde_worker)
 install(TARGETS serde_worker RUNTIME DESTINATION "${CMAKE_INSTALL_LIBDIR}/streamit")
+
+streamit_unit_test(test_serde_calls tests/test_calls.c LINK serde_linked streamit_test_host)
+add_dependencies(test_serde_calls serde_worker)
