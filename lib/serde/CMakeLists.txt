@@ -2,7 +2,7 @@ streamit_library(serde expression_parse.c expression_match.c filter.c id.c insta
   number.c reader.c LINK lib_base streamit_batch PkgConfig::JANSSON)
 
 # The formats that need a schema. Each folder adds its own sources.
-streamit_library(serde_codecs decoding.c encoding.c schema.c LINK lib_serde)
+streamit_library(serde_codecs calendar.c decimal.c decoding.c encoding.c schema.c LINK lib_serde)
 add_subdirectory(avro)
 add_subdirectory(protobuf)
 

@@ -133,7 +133,6 @@ int serde_schema_new(const char *type, const json_t *texts, struct serde_schema 
         if (!json_is_string(json_array_get(texts, i))) {
             return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a schema is not a string");
         }
-        bytes += json_string_length(json_array_get(texts, i));
     }
 
     struct parsed_schema *parsed = xcalloc(1, sizeof *parsed);
@@ -143,7 +142,6 @@ int serde_schema_new(const char *type, const json_t *texts, struct serde_schema 
     if (strcmp(type, "JSON") == 0) {
         schema->codec = &json;
         schema->type = "JSON";
-        bytes = 0;
         json_type_read(parsed, json_array_get(texts, count - 1));
     } else if (strcmp(type, "AVRO") != 0 && strcmp(type, "PROTOBUF") != 0) {
         rc = sti_err_set(err, STI_E_INVALID_ARGUMENT, "unknown schema type %.40s", type);

@@ -77,7 +77,7 @@ struct serde_schema {
  *               last the schema. For Protobuf each is a FileDescriptorProto in
  *               Base64. For JSON Schema only the last is read, and the array may be empty.
  * @param out    returned, for serde_schema_unref
- * @return STI_OK, STI_E_INVALID_ARGUMENT @thread one at a time */
+ * @return STI_OK, STI_E_INVALID_ARGUMENT @thread any */
 int serde_schema_new(const char *type, const json_t *texts, struct serde_schema **out,
                      struct sti_err *err);
 

@@ -1288,6 +1288,7 @@ const struct cli_command cli_consume = {
     "~ (contains, ignoring the case of A to Z). FIELD is a path in the value's JSON, such as\n"
     "items.0.price; without the index, any element may match. A word or a quoted text alone is\n"
     "found in the key, the value and the headers. Join these with and, or, not and parentheses.\n"
+    "Numbers are compared exactly, and times in ISO 8601 as times (default zone: UTC).\n"
     "Put a text or name that looks like an expression in JSON's quotes: "
     "'\"first name\" ~ \"a or b\"'.\n"
     "With --count or --until-end, an outage of --timeout-ms is an error. Otherwise the command\n"

@@ -1,10 +1,12 @@
 #!/usr/bin/env tests/python
 """`streamit schema`, and how the command line finds the cluster's own registry (guides/reading-records.md)."""
 
+import base64
 import json
 import os
 import shutil
 import subprocess
+import uuid
 from pathlib import Path
 
 import harness
@@ -36,6 +38,61 @@ class Commands(harness.TestCase):
 
     def consume(self, *args):
         return self.cli(self.host, "consume", "t", "--until-end", *args)
+
+    def send(self, *lines, args=(), **more):
+        data = "\n".join(map(json.dumps, lines)).encode()
+        return self.cli(self.host, "produce", "t", "--format", "json", *args, data=data, **more)
+
+    def test_a_header_names_the_schema(self):
+        def line(header, payload, part="value"):
+            named = {"name": f"__{part}_schema_id", "value_base64": base64.b64encode(header).decode()}
+            return {"value": None, "headers": [named]} | {part: payload}
+
+        def guid_of(subject, name, text):
+            self.create(subject, name, text)
+            return self.schema("describe", subject, "--json").json["guid"]
+
+        def stored():
+            shown = self.consume("--format", "json", "--schema-registry", "").json_lines
+            return [{name: one[name] for name in one if name not in ("offset", "timestamp")} for one in shown]
+
+        self.begin()
+        avro = guid_of("t-value", "r.avsc", V1)
+        protobuf = guid_of("p", "p.proto", 'syntax = "proto3"; message A {} message B { int32 n = 1; }')
+        by_avro, by_protobuf = (b"\1" + uuid.UUID(guid).bytes for guid in (avro, protobuf))
+        self.send(
+            line(by_avro, "\x0e"),
+            line(by_protobuf + b"\2\2", "\x08\x09"),
+            line(by_protobuf + b"\0", ""),
+            line(framed(1, b""), "\x02"),
+            line(by_avro, "\x04", "key"),
+            line(b"\7", "\x02"),
+        )
+
+        shown = self.consume("--format", "json").json_lines
+        self.assertEqual([one["value"] for one in shown], [{"a": 7}, {"n": 9}, {}, {"a": 1}, None, "\x02"])
+        self.assertEqual([one.get("value_schema_guid") for one in shown[:4]], [avro, protobuf, protobuf, None])
+        self.assertEqual((shown[1]["value_message"], shown[4]["key"]), ("B", {"a": 2}))
+        self.assertIn("neither a schema id nor a GUID", shown[5]["value_error"])
+        self.assertEqual(self.consume("--filter", "a > 5 or n = 9").json_lines, [{"a": 7}, {"n": 9}])
+
+        # The same bytes are stored again. A GUID gets its header, and no header names an earlier schema.
+        self.send(*shown, {"value": {"a": 7}, "value_schema_guid": avro.upper()})
+        self.assertEqual(stored()[6:], stored()[:6] + stored()[:1])
+        self.send(shown[0], args=("--value-schema", 1))
+        self.assertEqual(stored()[-1], stored()[3] | {"value": "\x0e"})
+        self.assertIn("must be a GUID", self.send({"value": {}, "value_schema_guid": "1"}, status=1).err)
+
+    def test_a_filter_says_what_it_could_not_compare(self):
+        self.begin()
+        self.create("t-value", "r.avsc", V1)
+        unknown, truncated = framed(9, b"\2").decode(), framed(1, b"").decode()
+        self.send({"value": {"a": 1}}, {"value": unknown}, {"value": truncated}, {"value": unknown})
+
+        for text in "a = 2", "word", "a != 1":
+            self.assertRegex(self.consume("--filter", text).err, "(?s)value at offset 1 of t-0.*not read 3 records")
+        self.assertNotIn("warning", self.consume("--filter", "key = k").err)
+        self.assertIn("has a time in ISO 8601 in value.a", self.consume("--filter", "a > 2026-12-18").err)
 
     def test_the_life_of_a_subject(self):
         self.begin()

@@ -156,7 +156,7 @@ class OneNode(CliTaskCase):
         self.assertEqual(self.committed("g"), {"t-0": 2})
 
     def test_filters_with_comparisons_and_escapes(self):
-        """programs/cli/tests/test_expression.c has the details of the language."""
+        """lib/serde/tests/test_expression.c has the details of the language."""
         values = [json.dumps({"total": total, "name": name}) for total, name in ((490, "Chloé"), (491, "A"), (7, "B"))]
         self.send("t", [{"value": value} for value in values])
 

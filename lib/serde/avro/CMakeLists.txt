@@ -2,4 +2,4 @@
 set(parser avro_logical.c avro_parse.c json_text.c work.c)
 list(TRANSFORM parser PREPEND "${PROJECT_SOURCE_DIR}/plugins/schema_registry/")
 
-target_sources(lib_serde_codecs PRIVATE ../calendar.c ../decimal.c decode.c encode.c logical.c schema.c ${parser})
+target_sources(lib_serde_codecs PRIVATE decode.c encode.c logical.c schema.c ${parser})
