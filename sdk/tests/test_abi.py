@@ -225,7 +225,7 @@ class FrozenHeaders(harness.TestCase):
             shutil.copy(ROOT / "lib/base" / name, self.path("include/lib/base"))
         for name in ("alloc.h", "engine.h", "fault.h", "option_row.h", "stateless.h", "text.h"):
             shutil.copy(SDK / "include/streamit" / name, self.path("include/streamit"))
-        self.gcc("-c", *SDK.glob("engine/*.c"))
+        self.gcc("-c", *(SDK / "engine" / name for name in ("file.c", "storage.c", "work.c")))
         self.build("memory", *ROOT.glob("plugins/storage_memory/*.c"))
         for name in ("storage", "metadata", "replication", "assignment", "metrics", "objects", "peer", "transport"):
             self.build(name, SDK / f"template/{name}.c")
