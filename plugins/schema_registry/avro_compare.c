@@ -206,9 +206,28 @@ static bool compare_types(struct sr_comparison *comparison, const void *reader_t
                        kind_prefix(writer), writer->full_name, comparison->writer);
 }
 
-int avro_can_read(const struct sr_schema *reader, const struct sr_schema *writer,
-                  struct sr_budget *budget, struct sr_messages *messages, struct sti_err *err)
+static int avro_can_read(const struct sr_schema *reader, const struct sr_schema *writer,
+                         struct sr_budget *budget, struct sr_messages *messages,
+                         struct sti_err *err)
 {
     return sr_comparison_run(compare_types, ((const struct avro_schema *)reader)->root,
                              ((const struct avro_schema *)writer)->root, budget, messages, err);
 }
+
+static int parse(const struct sr_input *input, struct sr_budget *budget, struct sr_schema **out,
+                 struct sti_err *err)
+{
+    int rc = avro_parse(input, false, budget, out, err);
+    if (rc == STI_OK) {
+        (*out)->format = &sr_avro;
+    }
+    return rc;
+}
+
+const struct sr_format sr_avro = {
+    .name = "AVRO",
+    .parse = parse,
+    .free = avro_free,
+    .same = sr_same_text,
+    .can_read = avro_can_read,
+};

@@ -26,6 +26,9 @@ static const struct avro_type primitives[] = {
     {.kind = AVRO_BYTES, .full_name = "bytes"}, {.kind = AVRO_STRING, .full_name = "string"},
 };
 
+/* Stands for a name that two references define differently. */
+static const struct avro_type ambiguous;
+
 /* The standard attributes. Where one has no meaning, such as "doc" of an int, it is dropped. */
 #define TYPE_KEYS                                                                                  \
     "type", "name", "namespace", "doc", "aliases", "fields", "symbols", "size", "items", "values"
@@ -46,6 +49,7 @@ struct parser {
     struct sr_work work;
     const struct sr_input *input;
     enum sr_json_style style;
+    bool for_values;
     struct sti_string text;
     json_t *defined, *referenced; /* tables from full names to types */
     const struct avro_type *last_named;
@@ -299,6 +303,13 @@ static const struct avro_type *parse_name(struct parser *parser, const char *nam
                   full_name);
         return NULL;
     }
+    if (type == &ambiguous) {
+        sr_refuse(&parser->work, scope.path,
+                  "the references define the type \"%.60s\" in different ways; let all of them "
+                  "use one version of it",
+                  full_name);
+        return NULL;
+    }
 
     put_quoted(parser, "", name[0] == '.' ? name : relative_name(type->full_name, scope.space));
     return type;
@@ -454,6 +465,108 @@ static void check_defaults(struct parser *parser)
     }
 }
 
+/* ---- what values need */
+
+/* Take back what was written since `start`. @return a copy of it, or NULL after an error */
+static const char *take_text(struct parser *parser, size_t start)
+{
+    if (parser->work.rc != STI_OK) {
+        return NULL;
+    }
+
+    size_t len = parser->text.len - start;
+    parser->text.len = start;
+    return sr_copy(&parser->work, parser->text.data + start, len);
+}
+
+/* List the members of a valid record or enum.
+ * @param list  its "fields" or "symbols" */
+static void list_members(struct parser *parser, const json_t *list, struct avro_type *type)
+{
+    struct sr_work *work = &parser->work;
+    struct avro_member *members = sr_alloc(work, type->count, sizeof *members);
+    struct avro_member *sorted = sr_alloc(work, type->count, sizeof *sorted);
+    size_t start = parser->text.len;
+
+    for (size_t i = 0; i < type->count && work->rc == STI_OK; i++) {
+        const json_t *json = json_array_get(list, i), *value = json_object_get(json, "default");
+        const char *name =
+            sr_json_name(json_is_object(json) ? json_object_get(json, "name") : json);
+        struct avro_member *member = &members[i];
+
+        *member = (struct avro_member){.name_len = strlen(name), .index = i};
+        member->name = sr_copy(work, name, member->name_len);
+        put_quoted(parser, type->kind == AVRO_RECORD && i > 0 ? "," : "", name);
+        put(parser, type->kind == AVRO_RECORD ? ":" : "");
+        member->label_len = parser->text.len - start;
+        member->label = take_text(parser, start);
+
+        if (type->kind == AVRO_RECORD) {
+            const struct avro_field *field =
+                bsearch(&name, type->fields, type->count, sizeof *field, sr_string_order);
+            member->type = field->type;
+        }
+        if (value != NULL) {
+            sr_json_print(work, &parser->text, value, SR_JSON_AS_WRITTEN);
+            member->default_json = take_text(parser, start);
+        }
+        sorted[i] = *member;
+    }
+
+    if (work->rc == STI_OK) {
+        sort_names(sorted, type->count, sizeof *sorted);
+        type->members = members;
+        type->sorted_members = sorted;
+    }
+}
+
+static uint64_t mix(uint64_t hash, uint64_t value)
+{
+    hash = (hash ^ value) * 0x9e3779b97f4a7c15u;
+    return hash ^ hash >> 32;
+}
+
+static uint64_t mix_name(uint64_t hash, const char *name)
+{
+    for (; *name != '\0'; name++) {
+        hash = mix(hash, (unsigned char)*name);
+    }
+    return mix(hash, 0);
+}
+
+/* Hash a type. A record that is not complete yet counts by its name. */
+static uint64_t shape_of(const struct avro_type *type, bool is_definition)
+{
+    if (type->name != NULL && !is_definition) {
+        return mix_name(type->shape, type->name);
+    }
+
+    uint64_t hash = mix(mix(type->kind + 1u, type->logical), (uint64_t)type->scale);
+    for (size_t i = 0; type->kind == AVRO_UNION && i < type->count; i++) {
+        hash = mix(hash, shape_of(type->branches[i], false));
+    }
+    for (size_t i = 0; type->members != NULL && i < type->count; i++) {
+        const struct avro_member *member = &type->members[i];
+        hash = mix_name(hash, member->name);
+        hash = mix(hash, member->type != NULL ? shape_of(member->type, false) : 0);
+    }
+    bool has_items = type->kind == AVRO_ARRAY || type->kind == AVRO_MAP;
+    return mix(hash, has_items ? shape_of(type->items, false) : type->count);
+}
+
+/* Add what values need to a type that was parsed from `json`. */
+static void add_for_values(struct parser *parser, const json_t *json, struct avro_type *type)
+{
+    if (type->kind == AVRO_RECORD || type->kind == AVRO_ENUM) {
+        list_members(parser, json_object_get(json, type->kind == AVRO_ENUM ? "symbols" : "fields"),
+                     type);
+    }
+    if (parser->work.rc == STI_OK) {
+        avro_logical_parse(json, type);
+        type->shape = type->name != NULL ? shape_of(type, true) : 0;
+    }
+}
+
 /* ---- types */
 
 static void parse_order(struct parser *parser, const json_t *json, const struct sr_path *path)
@@ -565,6 +678,7 @@ static void parse_enum(struct parser *parser, const json_t *json, struct scope s
                   twice);
     }
     type->symbols = (struct avro_names){names, count};
+    type->count = count;
     put_attribute(parser, "symbols", symbols);
 
     /* Java's Avro ignores a default that is not a string, such as null. */
@@ -653,7 +767,8 @@ static const struct avro_type *parse_union(struct parser *parser, const json_t *
 }
 
 /* A primitive type as an object. Without further attributes, its stored text is only the name. */
-static void parse_primitive(struct parser *parser, const json_t *json, const char *name)
+static const struct avro_type *parse_primitive(struct parser *parser, const json_t *json,
+                                               const char *name)
 {
     size_t start = parser->text.len;
 
@@ -664,6 +779,14 @@ static void parse_primitive(struct parser *parser, const json_t *json, const cha
         parser->text.len = start;
         put_quoted(parser, "", name);
     }
+
+    struct avro_type *type = parser->for_values ? sr_alloc(&parser->work, 1, sizeof *type) : NULL;
+    if (type == NULL) {
+        return find_primitive(name);
+    }
+    *type = *find_primitive(name);
+    add_for_values(parser, json, type);
+    return type;
 }
 
 static const struct avro_type *parse_object(struct parser *parser, const json_t *json,
@@ -688,8 +811,7 @@ static const struct avro_type *parse_object(struct parser *parser, const json_t 
         return NULL;
     }
     if (find_primitive(name) != NULL) {
-        parse_primitive(parser, json, name);
-        return find_primitive(name);
+        return parse_primitive(parser, json, name);
     }
 
     const struct complex_type *row = complex_types;
@@ -717,6 +839,9 @@ static const struct avro_type *parse_object(struct parser *parser, const json_t 
         return NULL;
     }
     row->parse(parser, json, scope, type);
+    if (parser->for_values) {
+        add_for_values(parser, json, type);
+    }
     put_properties(parser, json, type->kind == AVRO_ENUM ? enum_keys : type_keys);
     if (is_named) {
         parse_aliases(parser, json, scope, true, &type->aliases);
@@ -748,26 +873,33 @@ static const struct avro_type *parse_type(struct parser *parser, const json_t *j
     return parser->work.rc == STI_OK ? type : NULL;
 }
 
-/* Every named type of a reference can be used, whatever the name of the reference is. */
+/* Every named type of a reference can be used, whatever the name of the reference is. Several may
+ * define one type. If they differ, Avro's libraries disagree on which one counts, so no value is
+ * read with it. */
 static void add_references(struct parser *parser)
 {
     for (size_t i = 0; i < parser->input->reference_count; i++) {
         const struct avro_schema *schema = (const void *)parser->input->references[i].schema;
         for (const struct avro_type *type = schema->last_named; type != NULL; type = type->before) {
-            if (!sr_table_set(&parser->work, parser->referenced, type->full_name, type)) {
+            const struct avro_type *other =
+                parser->for_values ? find_named(parser, type->full_name) : NULL;
+            bool differs = other == &ambiguous || (other != NULL && other->shape != type->shape);
+            if (!sr_table_set(&parser->work, parser->referenced, type->full_name,
+                              differs ? &ambiguous : type)) {
                 return;
             }
         }
     }
 }
 
-static int avro_parse(const struct sr_input *input, struct sr_budget *budget,
-                      struct sr_schema **out, struct sti_err *err)
+int avro_parse(const struct sr_input *input, bool for_values, struct sr_budget *budget,
+               struct sr_schema **out, struct sti_err *err)
 {
     struct parser parser = {
         .work = {.budget = budget, .err = err},
         .input = input,
         .style = input->normalize ? SR_JSON_SORTED : SR_JSON_AS_WRITTEN,
+        .for_values = for_values,
         .defined = json_object(),
         .referenced = json_object(),
     };
@@ -793,7 +925,7 @@ static int avro_parse(const struct sr_input *input, struct sr_budget *budget,
     }
 
     *schema = (struct avro_schema){
-        .base = {.format = &sr_avro, .text = text, .bytes = work->arena.bytes},
+        .base = {.text = text, .bytes = work->arena.bytes},
         .root = root,
         .last_named = parser.last_named,
         .arena = work->arena,
@@ -802,18 +934,10 @@ static int avro_parse(const struct sr_input *input, struct sr_budget *budget,
     return STI_OK;
 }
 
-static void avro_free(struct sr_schema *schema)
+void avro_free(struct sr_schema *schema)
 {
     if (schema != NULL) {
         struct sr_arena arena = ((struct avro_schema *)schema)->arena;
         sr_arena_free(&arena);
     }
 }
-
-const struct sr_format sr_avro = {
-    .name = "AVRO",
-    .parse = avro_parse,
-    .free = avro_free,
-    .same = sr_same_text,
-    .can_read = avro_can_read,
-};

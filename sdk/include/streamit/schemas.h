@@ -8,6 +8,7 @@
 #define STREAMIT_SCHEMAS_H
 
 #include "streamit/plugin.h"
+#include "streamit/schema_id.h"
 
 #ifdef __cplusplus
 extern "C" {
@@ -15,14 +16,14 @@ extern "C" {
 
 #define STI_SCHEMAS_ID    "streamit.schemas"
 #define STI_SCHEMAS_MAJOR 0
-#define STI_SCHEMAS_MINOR 2
+#define STI_SCHEMAS_MINOR 3
 
 /* Who asks. A registry that has the node's rights applies them as in its REST API. Frozen. */
 struct sti_schema_caller {
     const char *principal, *peer, *listener; /* as in struct sti_gateway_access */
 };
 
-/* All pointers are borrowed until `get` returns, and none is NULL. */
+/* All pointers are borrowed until `get` returns, and only `guid` may be NULL. */
 struct sti_schema_query {
     uint32_t struct_size;
     uint32_t id;
@@ -39,7 +40,23 @@ struct sti_schema_query {
     void (*visit)(void *arg, const char *json);
     void *arg;
     struct sti_schema_caller caller;
+    const uint8_t *guid; /* 16 bytes that name the schema in place of `id`; or NULL */
 };
+
+/* The schema that a query names. */
+static inline struct sti_schema_id sti_schema_query_id(const struct sti_schema_query *query)
+{
+    struct sti_schema_id id;
+
+    memset(&id, 0, sizeof id);
+    id.has_guid = STI_HAS(query, guid);
+    if (id.has_guid) {
+        memcpy(id.guid, query->guid, STI_GUID_LEN);
+    } else {
+        id.number = query->id;
+    }
+    return id;
+}
 
 /* All pointers are borrowed until `browse` returns. Deleted versions are left out. */
 struct sti_subject_query {
@@ -54,8 +71,8 @@ struct sti_subject_query {
     /* Like that of struct sti_schema_query. A list has the latest version of each subject:
      *
      *     {"subjects": [[NAME, TYPE, VERSIONS, ID], ...], "more": BOOL}
-     *     {"type", "version", "id", "schema", "compatibility", "references": [[NAME, SUBJECT,
-     *      VERSION], ...], "versions": [[VERSION, ID], ...]}            the newest version first */
+     *     {"type", "version", "id", "guid", "schema", "compatibility", "references": [[NAME,
+     *      SUBJECT, VERSION], ...], "versions": [[VERSION, ID], ...]}   the newest version first */
     void (*visit)(void *arg, const char *json);
     void *arg;
 };
