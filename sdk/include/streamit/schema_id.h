@@ -25,6 +25,7 @@ struct sti_schema_id {
     uint8_t guid[STI_GUID_LEN];
 };
 
+/* True if both name a schema in the same way. */
 static inline bool sti_schema_id_equal(const struct sti_schema_id *a, const struct sti_schema_id *b)
 {
     return a->number == b->number && a->has_guid == b->has_guid &&
