@@ -13,10 +13,11 @@ import kafka_wire
 from kafka_wire import Error
 from record_batch import Record
 from registry_case import Api, guid_of, instances, record
+from registry_node import OUR_SETTINGS, RegistryCase, link, schema_record
 from schema_registry import framed
 from secured_node import PASSWORD, SecuredNodeCase, rule
-from test_schema_registry import OUR_SETTINGS, V1, V2, RegistryCase, link, schema_record
 
+V1, V2 = record(a="int"), record(a="int", b=("string", ""))
 IMPORTED = "0b7e6a52-0000-4f08-9a64-d2c5e8f71b39"
 
 
@@ -28,7 +29,7 @@ def named(name, fields, **more):
     return {"type": "record", "name": name, **more, "fields": [{"name": k, "type": v} for k, v in fields.items()]}
 
 
-class Case(RegistryCase):
+class SchemaIdentityCase(RegistryCase):
     def post(self, subject, schema, **more):
         text = schema if isinstance(schema, str) else json.dumps(schema)
         return self.api.ok("POST", f"/subjects/{subject}/versions", {"schema": text, **more})
@@ -40,7 +41,7 @@ class Case(RegistryCase):
         return reply.get("version")
 
 
-class Guids(Case):
+class Guids(SchemaIdentityCase):
     def test_a_guid_is_confluents_and_means_one_schema(self):
         api = self.begin()
         item, order = record("Item", a="int"), record("Order", item="Item")
@@ -107,7 +108,7 @@ class Guids(Case):
         self.assertFalse(accepts(value[:-1], payload=framed(1)) or accepts(value, key=b"k", key_header=value))
 
 
-class Metadata(Case):
+class Metadata(SchemaIdentityCase):
     def test_metadata_is_stored_inherited_and_searched(self):
         api = self.begin()
         owner = {"tags": {"R.a": ["PII", "A", "PII"]}, "properties": {"owner": "shop", "major": 1}, "sensitive": []}
@@ -147,7 +148,7 @@ class Metadata(Case):
         self.assertIn("other metadata", api.refusal("in", V1, id=50, metadata=stored)["message"])
 
 
-class Spellings(Case):
+class Spellings(SchemaIdentityCase):
     def test_an_avro_schema_is_found_in_any_order_and_written_out(self):
         self.begin()
         amount = {"type": "bytes", "logicalType": "decimal", "precision": 9, "scale": 2}

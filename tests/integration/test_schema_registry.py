@@ -9,8 +9,8 @@ import grpc_client
 import harness
 import kafka_wire
 from kafka_wire import Error
-from record_batch import Record
 from registry_case import CONTENT_TYPE, Api, guid_of, instances, record
+from registry_node import OUR_SETTINGS, RegistryCase, link, schema_record
 from schema_registry import framed
 from secured_node import DENIED, PASSWORD, SecuredNodeCase, records, rule
 from small_disks import DiskTest
@@ -19,44 +19,6 @@ V1 = record(a="int")
 V2 = record(a="int", b=("string", ""))
 OTHER = record(a="string")
 PROTO = 'syntax = "proto3"; package shop; message Order { int32 id = 1; }'
-OUR_SETTINGS = ["--config", "flush.policy=commit", "--config", "append.mode=conditional"]
-
-
-def link(subject, version=1, name="Item"):
-    return [{"name": name, "subject": subject, "version": version}]
-
-
-class RegistryCase(harness.TestCase):
-    def configure(self, options=""):
-        return harness.with_plugins(self.folder, instances(options))
-
-    def begin(self, options="", sets=()):
-        self.host = self.node(config=self.configure(options), sets=sets).start()
-        return self.connect()
-
-    def connect(self):
-        self.api = self.enterContext(Api(self.host))
-        return self.api
-
-    def restart(self):
-        self.host.restart()
-        return self.connect()
-
-    def topics(self):
-        return self.cli(self.host, "topic", "list", "--json").out
-
-    def foreign(self, rows):
-        """Write the topic as another registry would."""
-        self.cli(self.host, "topic", "create", "_schemas", "--partitions", 1, "--config", "cleanup.policy=compact")
-        with grpc_client.Client(self.host) as client:
-            for start in range(0, len(rows), 2000):
-                batch = [Record(key=key, value=value) for key, value in rows[start : start + 2000]]
-                self.assertEqual(client.produce("_schemas", 0, batch).error.code, 0)
-
-    def stored(self):
-        with grpc_client.Client(self.host) as client:
-            rows = client.read("_schemas", 0, sparse=True)
-        return [(json.loads(row.key), row.value and json.loads(row.value)) for row in rows]
 
 
 class Schemas(RegistryCase):
@@ -384,13 +346,6 @@ class Schemas(RegistryCase):
             ids = {schema_id for some in pool.map(work, range(0, 24, 2)) for schema_id in some}
         self.assertEqual(ids, set(range(1, 25)))
         self.assertEqual(self.api.get("/subjects/s/versions"), list(range(1, 25)))
-
-
-def schema_record(subject, version, schema_id, schema, **more):
-    """As Karapace orders the members of a key."""
-    key = {"subject": subject, "version": version, "magic": 1, "keytype": "SCHEMA"}
-    value = {"subject": subject, "version": version, "id": schema_id, "schema": schema, "deleted": False, **more}
-    return json.dumps(key).encode(), json.dumps(value).encode()
 
 
 def other_record(keytype, subject, value):
