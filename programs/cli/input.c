@@ -40,7 +40,7 @@ static void record_free(struct input *in)
     free(in->bytes);
     in->headers = NULL;
     in->bytes = NULL;
-    in->header_count = in->bytes_len = 0;
+    in->bytes_len = 0;
 }
 
 void input_close(struct input *in)
@@ -309,6 +309,7 @@ static int json_headers(struct input *in, const struct jnode *array, struct sti_
             "\"headers\" must be an array such as [{\"name\":\"h\",\"value\":\"v\"}]");
     }
 
+    in->header_count = 0;
     in->headers = calloc(own + INPUT_PARTS + in->options->header_count, sizeof *in->headers);
     if (in->headers == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for %zu headers", own);
