@@ -120,9 +120,10 @@ struct sti_gateway_plugin {
 #define STI_RIGHT_WRITE  0x2u
 #define STI_RIGHT_CREATE 0x4u /* with `ensure_topic`; a plugin's `publish` never creates a topic */
 
-/* Since 1.1. The operations of ACL rules that a plugin can ask about. To check the right to read
- * records, use `charge_read`. */
+/* Since 1.1. The operations of ACL rules that a plugin can ask about. Before it sends records
+ * from its own memory, it calls `charge_read` too. */
 enum sti_gateway_operation {
+    STI_GATEWAY_READ = 1, /* since 1.2 */
     STI_GATEWAY_WRITE = 2,
     STI_GATEWAY_DELETE = 4,
     STI_GATEWAY_ALTER = 5,
@@ -201,6 +202,27 @@ struct sti_gateway_subscription {
  * STI_PLUGIN_TOPIC_PREFIX. A topic that the client may not read is left out, without an error and
  * without an entry in the audit log. If a later rule allows it, it is read from `from`. */
 #define STI_SUBSCRIBE_PATTERN 0x2u
+
+/* Since 1.2. A topic, as this node knows it. */
+struct sti_gateway_topic_info {
+    uint32_t struct_size;
+    int32_t partitions;
+    const char *name; /* borrowed */
+    uint8_t id[16];   /* a topic that is created again has another one */
+    /* The index of the cluster state that has it first; see `list_topics`. */
+    uint64_t created_index;
+};
+
+/* Since 1.2. Where `follow` begins. It copies everything. */
+struct sti_gateway_start {
+    uint32_t struct_size;
+    int32_t partition;
+    const char *topic;
+    uint8_t topic_id[16];
+    int64_t offset;       /* or STI_FROM_* */
+    int32_t leader_epoch; /* that `followed` or `advanced` has given for it, or -1 */
+    uint32_t reserved;    /* 0 */
+};
 
 /* Since 1.2. What `describe_partition` returns. The caller sets `struct_size`. */
 struct sti_gateway_assignment {
@@ -283,6 +305,18 @@ struct sti_gateway_callbacks {
      * were taken. This is noticed within seconds, also while the partition or the client is paused.
      * Records before `first` that are not committed are gone too: `rewind` continues at `end`. */
     void (*skipped)(void *user, void *state, int64_t first, int64_t end);
+
+    /* Since 1.2. */
+
+    /* The next record of `follow`. */
+    void (*followed)(void *user, uint64_t tag, const struct sti_record *record,
+                     int32_t leader_epoch);
+    /* A read of `follow` has ended, with or without records, and the next one begins at `offset`.
+     * That passes transaction markers and gaps, and goes back where the log has lost records. No
+     * record before it has an epoch above `leader_epoch`, unless that is -1.
+     * @param is_skipped  the offsets since the last callback were deleted before they were read */
+    void (*advanced)(void *user, uint64_t tag, int64_t offset, int32_t leader_epoch,
+                     bool is_skipped);
 };
 
 /* No slot is NULL. */
@@ -446,6 +480,24 @@ struct sti_gateway {
      * subscription could read it; 0 if there is none. Compaction does not count. So after a sync
      * of a subscription from the start, 0 means that the plugin has seen its whole state. */
     int64_t (*skipped_to)(struct sti_gateway_client *client, uint64_t tag, int32_t partition);
+
+    /* Describe a topic; the caller sets out->struct_size. No right is checked. It does no I/O. Any
+     * thread. @return STI_OK; STI_E_UNKNOWN_TOPIC, STI_E_UNAVAILABLE (the node is not serving) */
+    int (*find_topic)(void *self, const char *topic, struct sti_gateway_topic_info *out);
+    /* Visit the topics that a pattern can match (see STI_SUBSCRIBE_PATTERN), unless the cluster
+     * state still has the index `known_index`. The index counts the changes of that state, and means
+     * the same on all nodes. No right is checked. It does no I/O. Any thread.
+     * @return the index; `known_index` while the node is not serving */
+    uint64_t (*list_topics)(void *self, uint64_t known_index,
+                            void (*visit)(void *arg, const struct sti_gateway_topic_info *topic),
+                            void *arg);
+    /* Add a subscription to one partition, for a client that stores its own position. It calls
+     * `followed` and `advanced` in the place of `record`. An offset after the end of the log goes
+     * back. It fails with UNKNOWN_TOPIC if the name belongs to another ID. A plugin may have as many
+     * of these as its memory allows. @return as `subscribe` */
+    int (*follow)(struct sti_gateway_client *client, const struct sti_gateway_start *start,
+                  uint64_t tag, struct sti_err *err);
+
     /* Describe a partition that a group has assigned. It may be called from `assigned` on. */
     void (*describe_partition)(const struct sti_gateway_partition *partition,
                                struct sti_gateway_assignment *out);

@@ -101,6 +101,9 @@ struct sti_connection {
 
 #define STI_HOLD_INPUT   0x1u /* delays `receive` */
 #define STI_HOLD_RECORDS 0x2u /* delays `record` */
+/* Delays nothing. The client waits for records from the protocol's own memory, so it counts as a
+ * subscriber, and not as idle. It needs ABI 1.5. */
+#define STI_HOLD_OPEN 0x4u
 
 /* All slots except `receive` are optional. Pointers are borrowed for the call, and never NULL. */
 struct sti_protocol {
