@@ -21,6 +21,7 @@ streamit_test(kafka_forwarder_faults LABELS integration kafka COMMAND test_forwa
 streamit_test(kafka_forwarder_origins LABELS integration kafka COMMAND test_forwarder_origins.py Origins)
 streamit_test(kafka_forwarder_schemas LABELS integration kafka COMMAND test_forwarder_schemas.py Schemas)
 streamit_test(kafka_forwarder_refusals LABELS integration kafka COMMAND test_forwarder_refusals.py StreamIt)
+streamit_test(kafka_forwarder_secured_registry LABELS integration kafka full COMMAND test_forwarder_schemas.py Secured)
 streamit_test(kafka_forwarder_stalls LABELS integration kafka full COMMAND test_forwarder_refusals.py Stalls)
 streamit_test(kafka_forwarder_links LABELS integration kafka full TIMEOUT 1800 COMMAND test_forwarder.py Options Cluster Links)
 streamit_test(kafka_site_guide LABELS integration kafka release COMMAND test_sites.py Guide Demo)

@@ -36,7 +36,7 @@ class Origins(ForwarderCase):
         for first in 40, 50:
             self.site.start()
             produce(self.site.kafka, "sales", numbered(first, first + 10))
-            self.wait_acknowledged(20)
+            self.wait_forwarded()
             self.assertEqual(self.site.stop(), 0)
             shutil.rmtree(self.site.data_dir)
             if first == 40:

@@ -1,6 +1,7 @@
 #!/usr/bin/env tests/python
 """A forwarded record has the same schema at the centre as at its site, or it waits."""
 
+import certificates
 import harness
 import registry_case
 from forwarder_case import ForwarderCase, produce
@@ -12,7 +13,7 @@ READING = record("Reading", room="Room", celsius="int")
 UNRELATED = record("Order", total="string")
 
 
-class Schemas(ForwarderCase):
+class SchemaCase(ForwarderCase):
     def setUp(self):
         super().setUp()
         self.start_centre(partitions=0, config=harness.with_plugins(self.folder, registry_case.instances()))
@@ -27,6 +28,8 @@ class Schemas(ForwarderCase):
         self.configure(**options)
         self.cli(self.site, "reload")
 
+
+class Schemas(SchemaCase):
     def test_records_wait_until_the_centre_has_their_schemas(self):
         self.start_site(partitions=1)
         with Api(self.site) as api:
@@ -71,6 +74,34 @@ class Schemas(ForwarderCase):
         produce(self.site.kafka, "sales", [{"value": value}])
         self.wait_acknowledged(2)
         self.assertEqual([each.value for each in self.read_centre("shop.sales")], [value] * 2)
+
+
+class Secured(SchemaCase):
+    def test_a_registry_with_tls_and_a_password(self):
+        with open(self.path("password"), "w", encoding="ascii") as file:
+            file.write("root's password")
+        auth = f'auth_acl: {{ superusers = [ "root" ]; superuser_password_file = "{self.path("password")}"; }};'
+        ca = certificates.Authority(self.path("ca"))
+        config = harness.with_plugins(self.folder, auth + registry_case.instances())
+        secured = self.node(
+            "registry", ["broker.auth=auth_acl", *ca.sets("registry_http"), *ca.sets("transport_grpc")], config=config
+        ).start()
+        options = {"registry": "https://" + secured._address("registry_http"), "registry_credentials": "root:wrong"}
+
+        self.start_site(partitions=1, **options)
+        with Api(self.site) as api:
+            api.register("unused", UNRELATED)
+            produce(self.site.kafka, "sales", [{"value": framed(api.register("sales-value", ROOM))}])
+        self.wait_condition("forwarder_schema_waits", "certificate")
+
+        options["registry_ca_file"] = ca.file
+        self.reload(**options)
+        self.wait_condition("forwarder_schema_waits", "HTTP 401")
+
+        self.reload(**{**options, "registry_credentials": "root:root's password"})
+        self.wait_acknowledged(1)
+        self.assertEqual([each.value for each in self.read_centre("shop.sales")], [framed(1)])
+        self.assertNotIn("'s password", self.site.log_text())
 
 
 if __name__ == "__main__":
