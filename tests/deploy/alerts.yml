@@ -11,6 +11,7 @@ tests:
     input_series:
       - { series: 'streamit_forwarder_away_seconds{forwarder="f",instance="s"}', values: "0x39 15+15x11 0x140" }
       - { series: 'streamit_forwarder_stopped_partitions{forwarder="f",instance="s"}', values: "0x39 1x3 0x148" }
+      - { series: 'streamit_forwarder_missing_topics{forwarder="f",instance="s"}', values: "0x192" }
       - { series: 'streamit_forwarder_lost_records_total{forwarder="f",instance="s"}', values: "0x192" }
       - { series: 'streamit_mirror_lag_seconds{topic="t",instance="m"}', values: "0x39 0+15x11 0x140" }
       - { series: 'streamit_mirror_groups_not_copied{instance="m"}', values: "0x39 1x11 0x140" }
