@@ -91,7 +91,20 @@ FOLDER_ORDER = {
         "gateway",
         "queues",
     ],
-    "lib": ["base", "limits", "datadir", "tls", "net", "http2", "peer", "metadata_log", "console", "objects", "https"],
+    "lib": [
+        "base",
+        "limits",
+        "serde",
+        "datadir",
+        "tls",
+        "net",
+        "http2",
+        "peer",
+        "metadata_log",
+       
+        "objects",
+        "https",
+    ],
 }
 
 # Members of a shared struct whose fields only one folder may use. Each row has the folder that is searched, the member,
@@ -125,8 +138,10 @@ TEST_HOST = ("tests/lib/", "kernel/services/executor.h")
 EXCEPTIONS = {
     "bench/planner.c": {"broker"},  # it measures the planner alone
     "bench/storage.c": {"tests"},  # it measures an engine alone, on the host of the tests
+    "lib/serde/avro/internal.h": {"plugins/*"},  # it shares the parser of the schema registry
     "programs/mirror/source.c": {"plugins/*"},  # it reads librdkafka's properties as the forwarder does
     "tests/fuzz/fuzz_forwarder.c": {"plugins/*"},  # it calls the parsers directly
+    "tests/fuzz/fuzz_console.c": {"plugins/*"},  # it calls the queries without HTTP
     "tests/fuzz/fuzz_properties.c": {"plugins/*"},  # it calls the parser of a line directly
     "tests/fuzz/fuzz_http_listener.c": {"plugins/*"},  # it calls the checks of origin and host directly
     "tests/fuzz/fuzz_http_records.c": {"plugins/*"},  # it also calls the JSON scanner directly
@@ -142,7 +157,6 @@ LIBRARIES = [
     ),
     (re.compile(r"^grpc/"), ("plugins/*", "client", "bench", "tests")),  # bench: a bare server, as a limit
     (re.compile(r"^microhttpd\.h"), ("lib", "plugins/*", "programs/mirror", "bench")),
-    (re.compile(r"^avro\.h"), ("programs/cli",)),
     (re.compile(r"^cjose/"), ("plugins/*",)),
     (re.compile(r"^curl/"), ("lib", "plugins/*", "bench")),
     (re.compile(r"^librdkafka/"), ("plugins/*", "programs/mirror", "bench", "tests")),

@@ -1,7 +1,7 @@
 # Each format is a static library, which its tests and fuzzers link alone.
 
 # ---- Avro and JSON Schema: schema_registry_json
-add_library(schema_registry_json STATIC avro_compare.c avro_parse.c comparison.c json_schema_compare.c
+add_library(schema_registry_json STATIC avro_compare.c avro_logical.c avro_parse.c comparison.c json_schema_compare.c
   json_schema_parse.c json_schema_uri.c json_text.c work.c)
 target_link_libraries(schema_registry_json PUBLIC streamit_flags streamit_sdk PkgConfig::JANSSON PkgConfig::PCRE2)
 streamit_unit_test(test_schema_avro tests/test_avro.c LINK schema_registry_json LABELS unit one_thread)
@@ -17,9 +17,9 @@ add_subdirectory(protobuf)
 
 
 # ---- the registry
-streamit_plugin(schema_registry plugin.c api.c deletion.c queries.c records.c registration.c registry.c services.c
-  settings.c state.c support.c topic.c worker.c
-  LINK schema_registry_json schema_registry_protobuf streamit_batch PkgConfig::JANSSON)
+streamit_plugin(schema_registry plugin.c api.c avro_identity.c deletion.c guid.c metadata.c queries.c records.c
+  registration.c registry.c schema_body.c services.c settings.c state.c support.c topic.c worker.c
+  LINK schema_registry_json schema_registry_protobuf streamit_batch PkgConfig::JANSSON PkgConfig::NETTLE)
 
 streamit_unit_test(test_schema_hash tests/test_hash.c support.c LINK PkgConfig::JANSSON)
 

@@ -2,8 +2,9 @@
 # others.
 streamit_scripts(integration cli cli_edges cli_groups cli_produce cli_queues cli_remote cli_transactions client_groups client_waits daemon dump epochs erase grpc http idempotence
   leaders metrics prometheus records recover retention scrub storage tiering topics LABELS integration)
-streamit_scripts(integration cli_decode cli_tasks conditional storage_move swaps LABELS integration)
+streamit_scripts(integration avro_values cli_decode cli_tasks conditional storage_move swaps LABELS integration)
 streamit_scripts(integration cli_many LABELS integration threads)
+streamit_scripts(integration protobuf_records LABELS integration)
 streamit_scripts(integration cli_grammar options schema_guide LABELS integration)
 streamit_scripts(integration cli_schemas console_filter console_subjects LABELS integration)
 streamit_scripts(integration cli_alter cli_shift saved_files LABELS integration)
@@ -13,7 +14,7 @@ streamit_test(integration_console LABELS integration COMMAND test_console.py Dat
 streamit_test(integration_console_browser LABELS integration COMMAND test_console.py Page OfACluster)
 streamit_test(integration_console_schemas LABELS integration COMMAND test_console_schemas.py)
 streamit_scripts(integration client client_transactions flow forwarding grpc_streams hostile limits reload roundtrip scrapes validators LABELS integration threads)
-streamit_scripts(integration http_records schema_registry LABELS integration threads)
+streamit_scripts(integration http_records schema_identity schema_registry serde LABELS integration threads)
 streamit_test(integration_schema_references LABELS integration COMMAND test_schema_registry.py
   Schemas.test_deletions_and_references Rights.test_a_subject_has_the_rights_of_its_topic)
 streamit_scripts(integration large LABELS integration full TIMEOUT 3600 SERIAL)

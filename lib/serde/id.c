@@ -1,0 +1,144 @@
+/* id.c -- reads and writes the id of a record's schema. streamit/schema_id.h has the format. */
+#include "json_out.h"
+#include "lib/base/cursor.h"
+#include "serde.h"
+#include "streamit/text.h"
+
+enum { MAGIC_NUMBER, MAGIC_GUID };
+
+const char *const serde_id_headers[SERDE_PARTS] = {"__key_schema_id", "__value_schema_id"};
+
+bool serde_id_find(const struct sti_record *record, enum expression_subject part,
+                   struct serde_framed *out)
+{
+    const uint8_t *data = part == SUBJECT_KEY ? record->key : record->value;
+    size_t len = part == SUBJECT_KEY ? record->key_len : record->value_len;
+
+    *out = (struct serde_framed){.payload = data, .payload_len = len};
+    if (data == NULL) {
+        return false;
+    }
+
+    size_t header_len = 0;
+    const uint8_t *header = sti_schema_id_header(record, part == SUBJECT_KEY, &header_len);
+    if (header != NULL) {
+        size_t used = sti_schema_id_parse(header, header_len, &out->id);
+        out->is_in_header = true;
+        out->indexes = header + used;
+        out->indexes_len = header_len - used;
+        return used > 0;
+    }
+
+    size_t used = sti_schema_id_parse(data, len, &out->id);
+    out->payload += used;
+    out->payload_len -= used;
+    return used > 0;
+}
+
+int serde_id_compare(const struct sti_schema_id *a, const struct sti_schema_id *b)
+{
+    if (a->has_guid != b->has_guid) {
+        return a->has_guid - b->has_guid;
+    }
+    return a->has_guid ? memcmp(a->guid, b->guid, STI_GUID_LEN)
+                       : (a->number > b->number) - (a->number < b->number);
+}
+
+static bool has_dash_before(size_t byte)
+{
+    return byte == 4 || byte == 6 || byte == 8 || byte == 10;
+}
+
+bool serde_guid_parse(const char *text, size_t len, struct sti_schema_id *out)
+{
+    static const char digits[] = "0123456789abcdef";
+
+    *out = (struct sti_schema_id){.has_guid = true};
+    if (len != STI_GUID_TEXT_SIZE - 1) {
+        return false;
+    }
+
+    for (size_t i = 0; i < (size_t)2 * STI_GUID_LEN; i++, text++) {
+        if (i % 2 == 0 && has_dash_before(i / 2) && *text++ != '-') {
+            return false;
+        }
+
+        const char *digit = memchr(digits, *text >= 'A' ? *text | 0x20 : *text, 16);
+        if (digit == NULL) {
+            return false;
+        }
+        out->guid[i / 2] = (uint8_t)(out->guid[i / 2] << 4 | (digit - digits));
+    }
+    return true;
+}
+
+/* Move the message indexes at `start` of `out` to the end of `header`. */
+static void indexes_move(struct buffer *out, size_t start, struct buffer *header)
+{
+    struct cursor in = cursor_of_bytes(out->data + start, out->len - start);
+
+    for (uint64_t count = cursor_get_uvarint(&in) / 2; count > 0; count--) {
+        (void)cursor_get_uvarint(&in);
+    }
+    buffer_put(header, out->data + start, out->len - start - in.left);
+    memmove(out->data + start, in.at, in.left);
+    out->len = start + in.left;
+}
+
+int serde_encode(const struct serde_schema *schema, const struct serde_value *value,
+                 struct buffer *out, struct buffer *header, struct sti_err *err)
+{
+    struct buffer *named = header != NULL ? header : out;
+    if (value->id.has_guid) {
+        buffer_put8(named, MAGIC_GUID);
+        buffer_put(named, value->id.guid, STI_GUID_LEN);
+    } else {
+        buffer_put8(named, MAGIC_NUMBER);
+        buffer_put32(named, value->id.number);
+    }
+
+    (void)json_reserve(out, 1); /* so that an empty payload is not taken for null */
+    size_t start = out->len;
+    int rc = schema->codec->encode(schema, value->message, value->json, out, err);
+    if (rc == STI_OK && !out->failed && header != NULL && schema->is_protobuf) {
+        indexes_move(out, start, header);
+    }
+    if (rc == STI_OK && (out->failed || named->failed)) {
+        rc = sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+
+    char id[STI_GUID_TEXT_SIZE];
+    return rc == STI_OK ? rc
+                        : sti_err_wrap(err, rc, "schema %s", sti_schema_id_format(&value->id, id));
+}
+
+int serde_encode_text(const struct serde_schema *schema, const struct serde_value *value,
+                      enum expression_subject part, const char *text, size_t len,
+                      struct jtree *tree, struct buffer *out, struct sti_err *err)
+{
+    const struct jnode string = jnode_of_text(text, len);
+    const char *refusal = sti_text_start(&text, &len);
+    struct serde_value given = *value;
+
+    given.json = refusal == NULL ? jtree_parse(tree, text, len, JTREE_STRICT) : NULL;
+    if (given.json == NULL && part == SUBJECT_KEY && sti_utf8_is_valid(string.text, string.len)) {
+        given.json = &string;
+    }
+    if (given.json == NULL) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "the %s is not JSON: %s",
+                           expression_subject_names[part], refusal != NULL ? refusal : tree->error);
+    }
+
+    size_t start = out->len;
+    int rc = serde_encode(schema, &given, out, NULL, err);
+
+    /* The key 17 may be a string too. If it is not, the first error is the clearer one. */
+    enum jnode_kind kind = given.json->kind;
+    if (rc != STI_OK && part == SUBJECT_KEY &&
+        (kind == JNODE_NUMBER || kind == JNODE_TRUE || kind == JNODE_FALSE)) {
+        out->len = start;
+        given.json = &string;
+        rc = serde_encode(schema, &given, out, NULL, &(struct sti_err){0}) == STI_OK ? STI_OK : rc;
+    }
+    return rc == STI_OK ? rc : sti_err_wrap(err, rc, "%s", expression_subject_names[part]);
+}
