@@ -18,7 +18,7 @@ static void measure(struct sti_meter *meter, struct sti_meter_reading *out)
     out->name = budget->name;
     out->what = budget->what;
     out->total_option = budget->option;
-    out->share_option = "node.client_share_percent";
+    out->share_option = budget->share_option;
     out->total = budget->total;
     out->share = budget->share;
 
@@ -49,6 +49,8 @@ void mqtt_budget_init(struct budget *budget, const struct sti_host *host, const 
                         .share = total * (percent != 0 ? percent : SHARE_PERCENT_DEFAULT) / 100};
     (void)snprintf(budget->option, sizeof budget->option, "plugins.%.100s.%s", host->instance,
                    option);
+    (void)snprintf(budget->share_option, sizeof budget->share_option,
+                   "node.client_share_percent of %s", budget->option);
     pthread_mutex_init(&budget->mu, NULL);
     host->resource_add(host->ctx, &budget->meter);
 }

@@ -10,7 +10,7 @@ struct budget {
     struct sti_meter meter;
     const struct sti_host *host;
     const char *name, *what;
-    char option[160];
+    char option[160], share_option[200];
     uint64_t total, share;
 
     pthread_mutex_t mu; /* no other lock is taken under it */

@@ -67,6 +67,7 @@ void mqtt_cursor_free(struct cursor *cursor)
 {
     cursor_unlink(cursor);
     cursor->subscriber->start_count -= cursor->start_count;
+    cursor->subscriber->has_stale_watches |= cursor->flags != 0;
     mqtt_index_drop(&cursor->subscriber->cursors, cursor->key);
     free(cursor->starts);
     free(cursor);
@@ -94,6 +95,14 @@ void mqtt_cursor_add_start(struct cursor *cursor, struct start start)
         cursor->starts = sti_xrealloc(cursor->starts, (cursor->start_count + 1) * sizeof start);
         cursor->starts[cursor->start_count++] = start;
         cursor->subscriber->start_count++;
+    }
+}
+
+void mqtt_cursor_remap(struct cursor *cursor, uint8_t flags)
+{
+    if (cursor->flags == 0) {
+        cursor->flags = flags | PLACE_REMAPPED;
+        cursor->lane->has_remapped = true;
     }
 }
 
@@ -160,6 +169,7 @@ struct dispatch {
     const struct sti_record *record;
     struct place place;
     struct bytes name;
+    uint8_t flags; /* of the cursors that get the record under this name; 0: all */
     struct marks marks;
     struct payload *payload;     /* NULL until somebody gets the record */
     struct subscriber *matching; /* each of them has its `matches` */
@@ -191,6 +201,11 @@ static bool filter_wants(const struct dispatch *dispatch, const struct filter *f
         }
     }
     return true;
+}
+
+static int64_t online_offset_of(const struct cursor *cursor)
+{
+    return cursor->online_offset >= 0 ? cursor->online_offset : cursor->lane->first_offset;
 }
 
 /* Make one parcel for all matching filters, without its payload. @return NULL if none wants it */
@@ -226,8 +241,7 @@ static struct parcel *parcel_new(const struct dispatch *dispatch, const struct f
 
     /* QoS 0 is not kept for a client that is offline. */
     if (parcel != NULL && cursor != NULL && !(parcel->flags & PUBLISH_QOS_1) &&
-        dispatch->place.offset <
-            (cursor->online_offset >= 0 ? cursor->online_offset : cursor->lane->first_offset)) {
+        dispatch->place.offset < online_offset_of(cursor)) {
         free(parcel);
         return NULL;
     }
@@ -245,6 +259,14 @@ static bool offer(struct dispatch *dispatch, struct subscriber *subscriber)
             ? cursor->reader == dispatch->reader && !place_has_passed(cursor->from, dispatch->place)
             : dispatch->reader == &lane->live &&
                   mqtt_index_find(&subscriber->watches, lane->topic->key) != NULL;
+    if (dispatch->flags != 0 && (cursor == NULL || cursor->flags != dispatch->flags)) {
+        return false;
+    }
+    if (cursor != NULL && cursor->since_ms > dispatch->record->timestamp && cursor->since_ms != 0 &&
+        dispatch->place.offset < online_offset_of(cursor)) {
+        return false;
+    }
+
     struct parcel *parcel = is_next ? parcel_new(dispatch, subscriber->matches, cursor) : NULL;
     if (parcel == NULL) {
         return false;
@@ -265,6 +287,7 @@ static bool offer(struct dispatch *dispatch, struct subscriber *subscriber)
         cursor = mqtt_cursor_park(subscriber, lane, dispatch->place);
         mqtt_cursor_move(cursor, dispatch->reader);
     }
+    cursor->from = (struct place){dispatch->place.offset + 1, dispatch->place.epoch};
     parcel->cursor = cursor;
     parcel->payload = dispatch->payload;
     parcel->payload->expires_ms = dispatch->marks.expires_ms;
@@ -272,30 +295,25 @@ static bool offer(struct dispatch *dispatch, struct subscriber *subscriber)
     return true;
 }
 
-bool mqtt_cursors_dispatch(struct hub *hub, struct log_reader *reader,
-                           const struct sti_record *record, int32_t epoch)
+/* Offer a record under one name, which may have no bytes. */
+static bool name_offer(struct dispatch dispatch, struct bytes name, uint8_t flags)
 {
-    const struct bytes key = {record->key_len <= UINT16_MAX ? record->key : NULL, record->key_len};
-    size_t name_size = TOPIC_SIZE + (key.data != NULL ? key.len : 0);
-    uint8_t short_room[SHORT_NAME_BYTES];
-    uint8_t *room = name_size <= sizeof short_room ? short_room : sti_xmalloc(name_size);
+    const struct sti_record *record = dispatch.record;
     bool is_wanted = false;
 
-    struct dispatch dispatch = {
-        .hub = hub,
-        .reader = reader,
-        .record = record,
-        .place = {record->offset, epoch},
-        .name = mqtt_name_of_record(hub->mapping, reader->lane->topic->name, key, room)};
-    if (dispatch.name.len > 0) {
-        mqtt_tree_match(&hub->tree, dispatch.name, filter_collect, &dispatch);
+    dispatch.name = name;
+    dispatch.flags = flags;
+    if (name.len > 0) {
+        mqtt_tree_match(&dispatch.hub->tree, name, filter_collect, &dispatch);
+    }
+    if (dispatch.matching == NULL) {
+        return false;
     }
 
-    if (dispatch.matching != NULL) {
-        dispatch.marks = mqtt_marks_of(record);
-        if (dispatch.marks.expires_ms == record->timestamp && reader == &reader->lane->live) {
-            dispatch.marks.expires_ms = MIN(record->timestamp, INT64_MAX - AT_ONCE_MS) + AT_ONCE_MS;
-        }
+    dispatch.marks = mqtt_marks_of(record);
+    if (dispatch.marks.expires_ms == record->timestamp &&
+        dispatch.reader == &dispatch.reader->lane->live) {
+        dispatch.marks.expires_ms = MIN(record->timestamp, INT64_MAX - AT_ONCE_MS) + AT_ONCE_MS;
     }
     for (struct subscriber *at = dispatch.matching; at != NULL; at = at->next_match) {
         is_wanted |= offer(&dispatch, at);
@@ -303,8 +321,30 @@ bool mqtt_cursors_dispatch(struct hub *hub, struct log_reader *reader,
     }
 
     if (dispatch.payload != NULL) {
-        mqtt_payload_unref(hub, dispatch.payload);
+        mqtt_payload_unref(dispatch.hub, dispatch.payload);
     }
+    return is_wanted;
+}
+
+bool mqtt_cursors_dispatch(struct hub *hub, struct log_reader *reader,
+                           const struct sti_record *record, int32_t epoch)
+{
+    const struct dispatch dispatch = {
+        .hub = hub, .reader = reader, .record = record, .place = {record->offset, epoch}};
+    const struct bytes key = {record->key_len <= UINT16_MAX ? record->key : NULL, record->key_len};
+    const char *topic = reader->lane->topic->name;
+    size_t name_size = TOPIC_SIZE + (key.data != NULL ? key.len : 0);
+    uint8_t short_room[SHORT_NAME_BYTES];
+    uint8_t *room = name_size <= sizeof short_room ? short_room : sti_xmalloc(name_size);
+
+    bool is_wanted = name_offer(dispatch, mqtt_name_of_record(hub->mapping, topic, key, room), 0);
+    if (reader->lane->has_remapped && reader != &reader->lane->live) {
+        is_wanted |=
+            name_offer(dispatch, mqtt_name_of_key(topic, key, false, room), PLACE_REMAPPED);
+        is_wanted |= name_offer(dispatch, mqtt_name_of_key(topic, key, true, room),
+                                PLACE_REMAPPED | PLACE_WHOLE_NAMES);
+    }
+
     if (room != short_room) {
         free(room);
     }

@@ -133,13 +133,15 @@ static bool outbox_send(struct session *session)
 void mqtt_deliver_turn(struct session *session)
 {
     struct subscriber *subscriber = &session->subscriber;
-    bool awaits_suback = session->suback != NULL || session->suback_count > 0;
+    bool awaits_suback =
+        session->suback != NULL || session->suback_count > 0 || session->wants_retained;
 
     /* Retained messages come first, so that the newest value of a name comes last. */
     pthread_mutex_lock(&subscriber->hub->mu);
     subscriber->is_blocked =
         awaits_suback || !mqtt_replay_continue(session) || !outbox_send(session);
     mqtt_cursors_resume(subscriber);
+    mqtt_replay_settle(session);
     pthread_mutex_unlock(&subscriber->hub->mu);
 }
 
@@ -163,6 +165,7 @@ void mqtt_handle_puback(struct session *session, struct reader body)
             break;
         }
     }
+    mqtt_replay_settle(session);
     if (subscriber->is_blocked) {
         session->conn->wake(session->conn);
     }

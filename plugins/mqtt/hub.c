@@ -105,10 +105,9 @@ static bool tick(struct hub *hub)
     mqtt_topics_tick(hub);
     mqtt_sessions_tick(hub);
     mqtt_ledger_tick(hub);
-    mqtt_report_tick(hub);
+    bool has_condition = mqtt_report_tick(hub);
     mqtt_hub_wake_waiters(hub);
-    return awaits_node || hub->ledger.is_wanted || hub->loss_count > 0 ||
-           !LIST_EMPTY(&hub->subscribers);
+    return awaits_node || hub->ledger.is_wanted || has_condition || !LIST_EMPTY(&hub->subscribers);
 }
 
 static void on_timer(struct sti_task *task)
@@ -202,6 +201,7 @@ struct hub *mqtt_hub_new(const struct sti_host *host, const struct sti_binding *
 
     hub->host = host;
     hub->mapping = mapping;
+    hub->mapping_hash = mqtt_mapping_hash(mapping);
     hub->store = store;
     if (gateway != NULL) {
         hub->gateway = sti_gateway_of(gateway);

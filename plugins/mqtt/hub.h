@@ -65,6 +65,7 @@ struct lane {
     uint64_t retry_us;    /* after a reader has failed */
 
     LIST_HEAD(, log_reader) passes;
+    bool has_remapped;           /* it has had such a cursor since it was opened */
     LIST_HEAD(, cursor) waiting; /* for a pass */
     uint64_t pass_us;            /* when the newest pass began */
     uint64_t unwanted_count;     /* records that passes have read for nobody since then */
@@ -97,6 +98,13 @@ struct cursor {
     int64_t online_offset; /* earlier records get no delivery with QoS 0; -1: lane->first_offset */
     struct start *starts;  /* in the order of their serials */
     uint32_t start_count;
+
+    /* After a change of the mapping, a cursor reads its backlog also under the names that the
+     * records had before. And where it has had no place, it passes the records that are older than
+     * the last write of its session. */
+    uint8_t flags;    /* 0, or PLACE_REMAPPED and how its keys were made */
+    int64_t since_ms; /* 0: none */
+
     struct place settled; /* see mqtt_cursors_settle */
 };
 
@@ -138,6 +146,8 @@ struct subscriber {
     uint32_t expiry_s; /* 0: the session ends with the connection */
     bool is_verified;  /* no newer session was in the ledger when it began */
     bool has_delayed_will;
+    bool owes_retained;     /* some filter does */
+    bool has_saved_debt;    /* its stored session says so */
     bool has_places;        /* its stored session needs them */
     struct generation seen; /* of the stored session when it began; or zero */
     struct stored *stored;  /* NULL until it has written its session */
@@ -162,6 +172,7 @@ struct hub {
     const struct sti_gateway *gateway; /* NULL: nobody can subscribe, and nothing is stored */
     void *gateway_self;
     const struct mapping *mapping;
+    uint64_t mapping_hash;
     struct store *store;
     struct budget subscription_budget;
     struct sti_work *running;
@@ -279,8 +290,8 @@ void mqtt_filter_free(struct filter *filter);
  * @return STI_OK; STI_E_WOULD_BLOCK: call again; STI_E_UNAVAILABLE */
 int mqtt_filter_sync(struct filter *filter, uint64_t number);
 /* Watch exactly the topics of the filters. One that was created after `known_index` is read from its
- * beginning, and an older one from now on. */
-void mqtt_watches_update(struct subscriber *subscriber, uint64_t known_index);
+ * beginning, and an older one from `since_ms`, or with 0 from now on. */
+void mqtt_watches_update(struct subscriber *subscriber, uint64_t known_index, int64_t since_ms);
 void mqtt_watch_add(struct subscriber *subscriber, struct topic *topic);
 
 /* ---- lanes.c */
@@ -311,6 +322,8 @@ void mqtt_cursor_trim(struct cursor *cursor);
 /* It must have no parcels. */
 void mqtt_cursor_free(struct cursor *cursor);
 void mqtt_cursor_add_start(struct cursor *cursor, struct start start);
+/* Note that the mapping has changed. @param flags  how the keys of its topic were made before */
+void mqtt_cursor_remap(struct cursor *cursor, uint8_t flags);
 /* Let the parked cursors go on, if the outbox has room. */
 void mqtt_cursors_resume(struct subscriber *subscriber);
 /* Set `settled` of each cursor to the place before which all is delivered and acknowledged. */
@@ -380,6 +393,8 @@ extern const struct sti_gateway_callbacks mqtt_will_callbacks;
 
 /* Drop the delayed will of a session, if any. */
 void mqtt_will_cancel(struct hub *hub, struct bytes key);
+/* True while a will of this session is on its way to its topic. */
+bool mqtt_will_is_sent(const struct hub *hub, struct bytes key);
 /* Publish those that are due. @thread the strand */
 void mqtt_wills_step(struct hub *hub);
 void mqtt_wills_fini(struct hub *hub);
@@ -390,7 +405,8 @@ void mqtt_report_init(struct hub *hub);
 /* Retention has deleted records before they were read. @param subscriber  NULL: all that had caught up */
 void mqtt_report_lost(struct hub *hub, const struct subscriber *subscriber, const struct lane *lane,
                       int64_t first, int64_t end);
-/* Set the conditions that `streamit doctor` and the console show. */
-void mqtt_report_tick(struct hub *hub);
+/* Set the conditions that `streamit doctor` and the console show.
+ * @return true if one of them can end while the hub has nothing else to do */
+bool mqtt_report_tick(struct hub *hub);
 
 #endif /* STREAMIT_MQTT_HUB_H */

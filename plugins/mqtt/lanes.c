@@ -144,7 +144,8 @@ static void reader_jump(struct hub *hub, struct log_reader *reader, struct place
     {
         int64_t first = MAX(cursor->from.offset, at.offset);
 
-        if (to.offset > first) {
+        /* A cursor that has had no place looks for it from the beginning. */
+        if (to.offset > first && (cursor->since_ms == 0 || first > 0)) {
             mqtt_report_lost(hub, cursor->subscriber, reader->lane, first, to.offset);
         } else if (to.offset < at.offset && to.offset < cursor->from.offset &&
                    cursor->from.epoch <= at.epoch) {

@@ -307,6 +307,10 @@ void mqtt_ledger_apply(struct hub *hub, const struct sti_record *record)
         return;
     }
 
+    /* A value after an expiry revives its session. If it is outdated, it is garbage again. */
+    if (garbage != NULL) {
+        garbage_free(ledger, garbage);
+    }
     if (value.data != NULL) {
         if (mqtt_saved_decode(value, &saved)) {
             apply_value(hub, key, generation, value, saved.head);
@@ -315,9 +319,6 @@ void mqtt_ledger_apply(struct hub *hub, const struct sti_record *record)
         return;
     }
 
-    if (garbage != NULL) {
-        garbage_free(ledger, garbage);
-    }
     struct stored *stored = mqtt_index_find(&ledger->sessions, key);
     if (stored != NULL && generation_equals(generation, stored->generation)) {
         stored_lose(hub, stored);

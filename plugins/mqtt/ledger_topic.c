@@ -12,16 +12,17 @@ enum {
     TOMBSTONE_RETRY_S = 60 /* unless it has been read back by then */
 };
 
-/* The first of them only suits a new topic: each start reads the active segment in full. */
-static const char *const settings[] = {"segment.bytes=4194304", "cleanup.policy=compact",
-                                       "flush.policy=commit", NULL};
+/* The first two are only for a new topic. Each start reads the active segment in full. And the
+ * largest session must fit whatever the node's default is, or its rounds would fail for all. */
+static const char *const settings[] = {"segment.bytes=4194304", "max.message.bytes=2097152",
+                                       "cleanup.policy=compact", "flush.policy=commit", NULL};
 
 static struct sti_gateway_topic description(const struct ledger *ledger, bool checks_only)
 {
     return (struct sti_gateway_topic){.struct_size = sizeof(struct sti_gateway_topic),
                                       .partitions = 1,
                                       .name = ledger->topic,
-                                      .settings = checks_only ? settings + 1 : settings};
+                                      .settings = checks_only ? settings + 2 : settings};
 }
 
 static bool is_late(const struct hub *hub, uint64_t since_us)

@@ -1,6 +1,8 @@
 /* names.c -- matches filters (section 4.7), and maps names to topics. names.h has the rules. */
 #include "names.h"
 
+#include "streamit/siphash.h"
+
 struct bytes mqtt_take_level(struct bytes *rest)
 {
     const uint8_t *slash = memchr(rest->data, '/', rest->len);
@@ -171,7 +173,7 @@ int mqtt_mapping_check(const struct mapping *mapping, struct sti_err *err)
     return STI_OK;
 }
 
-static bool has_whole_names_as_keys(const struct mapping *mapping, const char *topic)
+bool mqtt_keys_are_whole_names(const struct mapping *mapping, const char *topic)
 {
     for (size_t i = 0; i < mapping->rules.count; i++) {
         if (strcmp(rule_at(mapping, i)->topic, topic) == 0) {
@@ -224,7 +226,7 @@ bool mqtt_map_name(const struct mapping *mapping, struct bytes name, char topic[
     }
 
     topic_copy(topic, level);
-    if (!has_whole_names_as_keys(mapping, topic)) {
+    if (!mqtt_keys_are_whole_names(mapping, topic)) {
         *key = rest;
     }
     return true;
@@ -238,24 +240,68 @@ bool mqtt_name_maps_to(const struct mapping *mapping, struct bytes name, const c
     return mqtt_map_name(mapping, name, mapped, &key) && strcmp(mapped, topic) == 0;
 }
 
-struct bytes mqtt_name_of_record(const struct mapping *mapping, const char *topic, struct bytes key,
-                                 uint8_t *room)
+struct bytes mqtt_name_of_key(const char *topic, struct bytes key, bool is_whole, uint8_t *room)
 {
+    struct bytes name = bytes_of(topic);
+
     /* Kafka's clients can write any key. */
     bool is_usable = key.data != NULL && mqtt_is_text(key) && !has_wildcard(key);
-    if (is_usable && key.len > 0 && has_whole_names_as_keys(mapping, topic) &&
-        mqtt_name_maps_to(mapping, key, topic)) {
+    if (is_usable && is_whole && key.len > 0) {
         return key;
     }
 
-    struct bytes name = bytes_of(topic);
     if (is_usable && name.len + 1 + key.len <= UINT16_MAX) {
         memcpy(room, name.data, name.len);
         room[name.len] = '/';
         memcpy(room + name.len + 1, key.data, key.len);
         name = (struct bytes){room, name.len + 1 + key.len};
     }
+    return name;
+}
+
+struct bytes mqtt_name_of_record(const struct mapping *mapping, const char *topic, struct bytes key,
+                                 uint8_t *room)
+{
+    bool is_whole = mqtt_keys_are_whole_names(mapping, topic);
+    struct bytes name = mqtt_name_of_key(topic, key, is_whole, room);
+
+    if (is_whole && !mqtt_name_maps_to(mapping, name, topic)) {
+        name = mqtt_name_of_key(topic, key, false, room);
+    } else if (is_whole) {
+        return name;
+    }
     return mqtt_name_maps_to(mapping, name, topic) ? name : (struct bytes){0};
+}
+
+static void hash_text(struct sti_sip *sip, const char *text)
+{
+    sti_sip_bytes(sip, text, strlen(text), strlen(text), 1);
+}
+
+uint64_t mqtt_mapping_hash(const struct mapping *mapping)
+{
+    struct sti_sip sip = sti_sip_begin((const uint64_t[2]){0});
+
+    for (size_t i = 0; i < mapping->rules.count; i++) {
+        hash_text(&sip, rule_at(mapping, i)->filter);
+        hash_text(&sip, rule_at(mapping, i)->topic);
+    }
+    hash_text(&sip, mapping->fallback_topic != NULL ? mapping->fallback_topic : "");
+    return sti_sip_end(&sip, 0xff, 3);
+}
+
+const char *mqtt_mapping_find_missing(const struct mapping *mapping)
+{
+    const struct sti_binding *gateway = mapping->gateway;
+
+    for (size_t i = 0; i <= mapping->rules.count; i++) {
+        const char *topic =
+            i < mapping->rules.count ? rule_at(mapping, i)->topic : mapping->fallback_topic;
+        if (topic != NULL && !sti_gateway_of(gateway)->has_topic(gateway->self, topic)) {
+            return topic;
+        }
+    }
+    return NULL;
 }
 
 static void sources_add(struct sources *sources, const char *topic)

@@ -47,6 +47,13 @@ bool mqtt_is_state_of_bridge(struct bytes text);
 /* Check the options. @return STI_OK, STI_E_CONFIG */
 int mqtt_mapping_check(const struct mapping *mapping, struct sti_err *err);
 
+/* A number that differs between mappings. Sessions store it. */
+uint64_t mqtt_mapping_hash(const struct mapping *mapping);
+/* A topic of a rule, or the fallback topic, that does not exist; or NULL. It needs the gateway. */
+const char *mqtt_mapping_find_missing(const struct mapping *mapping);
+/* True for the topics of rules, and for the fallback topic. */
+bool mqtt_keys_are_whole_names(const struct mapping *mapping, const char *topic);
+
 /* Find the topic and the key of a name. key->data is NULL for a null key.
  * @return false if the name fits no topic */
 bool mqtt_map_name(const struct mapping *mapping, struct bytes name, char topic[TOPIC_SIZE],
@@ -59,6 +66,9 @@ bool mqtt_name_maps_to(const struct mapping *mapping, struct bytes name, const c
  * @return no bytes if the record has no name */
 struct bytes mqtt_name_of_record(const struct mapping *mapping, const char *topic, struct bytes key,
                                  uint8_t *room);
+
+/* The same, but for either kind of key, and whichever topic the name maps to. */
+struct bytes mqtt_name_of_key(const char *topic, struct bytes key, bool is_whole, uint8_t *room);
 
 /* The topics in which the names of a filter can be. */
 struct sources {

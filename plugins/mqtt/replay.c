@@ -1,4 +1,8 @@
-/* replay.c -- sends the retained messages of new filters, as fast as the client takes them. */
+/* replay.c -- sends the retained messages of new filters, as fast as the client takes them.
+ *
+ * They have no place in a log. So a stored session notes which filters are owed them, and a later
+ * connection gets them all again, unless each has had its PUBACK.
+ */
 #include "session.h"
 
 enum { VISITS_PER_TURN = 1000 };
@@ -116,4 +120,28 @@ bool mqtt_replay_continue(struct session *session)
     free(replay);
     session->replay = NULL;
     return true;
+}
+
+void mqtt_replay_settle(struct session *session)
+{
+    struct subscriber *subscriber = &session->subscriber;
+    const struct parcel *parcel;
+
+    if (!subscriber->owes_retained || session->replay != NULL) {
+        return;
+    }
+    TAILQ_FOREACH (parcel, &subscriber->sent, node) {
+        if (parcel->cursor == NULL) {
+            return;
+        }
+    }
+
+    for (size_t i = 0; i < subscriber->filters.count; i++) {
+        struct filter *filter = mqtt_index_at(&subscriber->filters, i);
+        filter->owes_retained = false;
+    }
+    subscriber->owes_retained = false;
+    if (subscriber->has_saved_debt) {
+        mqtt_session_save_later(subscriber);
+    }
 }

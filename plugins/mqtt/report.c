@@ -109,9 +109,10 @@ static void ledger_report(const struct hub *hub)
     condition_set(hub, "mqtt_sessions", STI_HEALTH_DEGRADED, detail);
 }
 
-void mqtt_report_tick(struct hub *hub)
+bool mqtt_report_tick(struct hub *hub)
 {
-    char lost[DETAIL_SIZE] = "", failed[DETAIL_SIZE] = "";
+    char lost[DETAIL_SIZE] = "", failed[DETAIL_SIZE] = "", missing[DETAIL_SIZE] = "";
+    const char *topic = mqtt_mapping_find_missing(hub->mapping);
 
     if (hub->loss_count > 0 && hub->now_us < hub->lost_us + LOST_SHOWN_S * SECOND_US) {
         (void)snprintf(lost, sizeof lost,
@@ -123,9 +124,16 @@ void mqtt_report_tick(struct hub *hub)
         (void)snprintf(failed, sizeof failed, "MQTT subscribers get no records of a partition: %s",
                        hub->read_failure.msg);
     }
+    if (topic != NULL) {
+        (void)snprintf(missing, sizeof missing,
+                       "the options of %.100s map MQTT names to topic %s, which does not exist",
+                       hub->host->instance, topic);
+    }
 
+    condition_set(hub, "mqtt_topic_missing", STI_HEALTH_ADVICE, missing);
     condition_set(hub, "mqtt_records_lost", STI_HEALTH_DEGRADED, lost);
     condition_set(hub, "mqtt_reader", STI_HEALTH_DEGRADED, failed);
     waiting_report(hub);
     ledger_report(hub);
+    return lost[0] != '\0' || failed[0] != '\0' || missing[0] != '\0';
 }

@@ -80,6 +80,10 @@ static bool restore(struct session *session, const struct stored *stored)
         subscriber->is_blocked = true; /* until the CONNACK */
         mqtt_session_restore(subscriber, &saved, stored->generation.writer);
     }
+    if (subscriber->owes_retained) {
+        session->wants_retained = true;
+        mqtt_replay_begin(session);
+    }
 
     /* An ID that was released since would make a new message pass for a repeat. */
     if (session->is_present && is_synced(session)) {
@@ -98,7 +102,12 @@ static void verify(struct session *session)
 {
     session->ledger_sync = 0;
     session->subscriber.is_verified = true;
-    session->claim_ticket = mqtt_session_save(&session->subscriber, true);
+    (void)mqtt_session_save(&session->subscriber, true);
+
+    /* Also if it writes nothing, the last write of the connection before may still wait. */
+    const struct stored *stored =
+        mqtt_index_find(&session->subscriber.hub->ledger.sessions, session->subscriber.key);
+    session->claim_ticket = stored != NULL ? stored->ticket : 0;
 }
 
 /* @return false if the connection must wait for the ledger */
@@ -140,6 +149,9 @@ bool mqtt_resume_is_done(struct session *session)
     bool is_done =
         session->has_read_ledger && (hub->ledger.written_ticket >= session->claim_ticket ||
                                      mqtt_ledger_cannot_write(hub) || !has_time(session));
+
+    /* The will of the connection before must not follow the messages of this one. */
+    is_done = is_done && !mqtt_will_is_sent(hub, session->subscriber.key);
     if (!is_done || session->ledger_sync != 0) {
         mqtt_hub_await(&session->subscriber);
     }
@@ -230,7 +242,7 @@ void mqtt_resume_end(struct session *session)
     }
 
     filters_free(subscriber, false);
-    mqtt_watches_update(subscriber, UINT64_MAX);
+    mqtt_watches_update(subscriber, UINT64_MAX, 0);
     while ((parcel = TAILQ_FIRST(&subscriber->sent)) != NULL) {
         TAILQ_REMOVE(&subscriber->sent, parcel, node);
         free(parcel);

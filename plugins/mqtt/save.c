@@ -25,8 +25,8 @@ enum {
 
 /* ---- writing --------------------------------------------------------------------------------- */
 
-static void place_add(struct saved *saved, const struct lane *lane, uint32_t serial,
-                      struct place place)
+static struct saved_place *place_add(struct saved *saved, const struct lane *lane, uint32_t serial,
+                                     struct place place)
 {
     size_t count = saved->place_count++;
 
@@ -34,7 +34,11 @@ static void place_add(struct saved *saved, const struct lane *lane, uint32_t ser
     if ((count & (count - 1)) == 0) {
         saved->places = sti_xrealloc(saved->places, MAX(2 * count, 1) * sizeof *saved->places);
     }
-    saved->places[count] = (struct saved_place){lane->topic->id, lane->partition, serial, place};
+    saved->places[count] = (struct saved_place){.topic_id = lane->topic->id,
+                                                .partition = lane->partition,
+                                                .serial = serial,
+                                                .place = place};
+    return &saved->places[count];
 }
 
 static void places_collect(struct subscriber *subscriber, struct saved *saved)
@@ -43,14 +47,20 @@ static void places_collect(struct subscriber *subscriber, struct saved *saved)
 
     for (size_t i = 0; i < subscriber->watches.count; i++) {
         const struct topic *topic = mqtt_index_at(&subscriber->watches, i);
+        uint8_t flags = mqtt_keys_are_whole_names(subscriber->hub->mapping, topic->name)
+                            ? PLACE_WHOLE_NAMES
+                            : 0;
 
         for (int32_t partition = 0; partition < topic->partition_count; partition++) {
             const struct lane *lane = topic->lanes[partition];
             const struct cursor *cursor = mqtt_cursor_find(subscriber, lane);
 
-            place_add(saved, lane, 0, cursor != NULL ? cursor->settled : lane->live.place);
+            struct saved_place *place =
+                place_add(saved, lane, 0, cursor != NULL ? cursor->settled : lane->live.place);
+            place->flags = cursor != NULL && cursor->flags != 0 ? cursor->flags : flags;
+            place->since_ms = cursor != NULL ? cursor->since_ms : 0;
             for (uint32_t k = 0; cursor != NULL && k < cursor->start_count; k++) {
-                place_add(saved, lane, cursor->starts[k].serial, cursor->starts[k].place);
+                (void)place_add(saved, lane, cursor->starts[k].serial, cursor->starts[k].place);
             }
         }
     }
@@ -74,7 +84,8 @@ static void filters_collect(const struct subscriber *subscriber, struct saved *s
         const struct filter *filter = mqtt_index_at(&subscriber->filters, i);
         if (filter->branch != NULL) {
             saved->filters[saved->filter_count++] = (struct saved_filter){
-                filter->text, filter->serial, filter->subscription_id, filter->options};
+                filter->text, filter->serial, filter->subscription_id,
+                filter->options | (filter->owes_retained ? OWES_RETAINED : 0)};
         }
     }
 }
@@ -162,6 +173,7 @@ uint64_t mqtt_session_save(struct subscriber *subscriber, bool is_connected)
         saved.head = (struct saved_head){.flags = is_connected ? SAVED_CONNECTED : 0,
                                          .expiry_s = subscriber->expiry_s};
         saved.known_index = hub->known_index;
+        saved.mapping_hash = hub->mapping_hash;
         saved.origin = bytes_of(subscriber->origin);
         saved.received = subscriber->received;
         saved.received_count = subscriber->received_count;
@@ -179,6 +191,7 @@ uint64_t mqtt_session_save(struct subscriber *subscriber, bool is_connected)
     }
 
     subscriber->saved_us = sti_now_us(hub->host);
+    subscriber->has_saved_debt = subscriber->owes_retained;
     subscriber->has_places = has_qos_1(&saved);
     uint64_t ticket = mqtt_ledger_put(hub, stored, &saved);
 
@@ -225,7 +238,7 @@ static void checkpoint_begin(struct hub *hub)
         for (size_t i = 0; has_caught_up && i < subscriber->watches.count; i++) {
             struct topic *topic = mqtt_index_at(&subscriber->watches, i);
             for (int32_t k = 0; topic->stamp != stamp && k < topic->partition_count; k++) {
-                place_add(&saved, topic->lanes[k], 0, topic->lanes[k]->live.place);
+                (void)place_add(&saved, topic->lanes[k], 0, topic->lanes[k]->live.place);
             }
             topic->stamp = stamp;
         }
@@ -316,6 +329,11 @@ static void places_restore(struct subscriber *subscriber, const struct saved *sa
             mqtt_cursor_add_start(cursor, (struct start){place->serial, place->place});
         } else if (cursor != NULL && place->place.offset >= 0) {
             cursor->from = place->place;
+            cursor->since_ms = place->since_ms;
+            if ((place->flags & PLACE_REMAPPED) ||
+                saved->mapping_hash != subscriber->hub->mapping_hash) {
+                mqtt_cursor_remap(cursor, place->flags);
+            }
         } else if (cursor != NULL) {
             mqtt_cursor_free(cursor);
         }
@@ -351,15 +369,17 @@ static void filters_restore(struct subscriber *subscriber, const struct saved *s
         struct filter *filter = mqtt_filter_new(subscriber, from->text);
         filter->serial = from->serial;
         filter->subscription_id = from->subscription_id;
-        filter->options = from->options;
+        filter->options = from->options & (uint8_t)~OPTIONS_RESERVED;
+        filter->wants_retained = filter->owes_retained = (from->options & OWES_RETAINED) != 0;
+        subscriber->owes_retained |= filter->owes_retained;
         mqtt_tree_add(&subscriber->hub->tree, filter);
         subscriber->serial = MAX(subscriber->serial, from->serial);
     }
 
-    /* A wildcard keeps its places in a topic that it may not read just now. */
+    /* A topic can have a backlog also if the mapping or the rights have changed. */
     for (size_t i = 0; i < saved->place_count; i++) {
         struct topic *topic = mqtt_topic_by_id(subscriber->hub, saved->places[i].topic_id);
-        if (topic != NULL && subscriber->wildcard_count > 0) {
+        if (topic != NULL) {
             mqtt_watch_add(subscriber, topic);
         }
         subscriber->serial = MAX(subscriber->serial, saved->places[i].serial);
@@ -369,8 +389,12 @@ static void filters_restore(struct subscriber *subscriber, const struct saved *s
 void mqtt_session_restore(struct subscriber *subscriber, const struct saved *saved, uint64_t writer)
 {
     filters_restore(subscriber, saved);
-    mqtt_watches_update(subscriber, has_qos_1(saved) ? saved->known_index : UINT64_MAX);
     places_restore(subscriber, saved);
+    if (has_qos_1(saved)) {
+        mqtt_watches_update(subscriber, saved->known_index, MAX(saved->head.written_ms, 1));
+    } else {
+        mqtt_watches_update(subscriber, UINT64_MAX, 0);
+    }
     if (saved->head.flags & SAVED_CAUGHT_UP) {
         checkpoint_apply(subscriber, writer);
     }

@@ -6,7 +6,7 @@
 
 enum { VERSION = 1, ID_LEN = 16, FILTER_LEN_MIN = 12, PLACE_LEN_MIN = 20 };
 
-#define HAS_TOPIC_ID UINT32_C(0x80000000)
+enum { HAS_TOPIC_ID = 0x80, HAS_SINCE = 0x40 };
 
 static void put_bytes(struct sti_string *out, struct bytes bytes)
 {
@@ -42,6 +42,7 @@ struct sti_string mqtt_saved_encode(const struct saved *saved)
     put_number(&out, (uint64_t)saved->head.written_ms, 8);
 
     put_number(&out, saved->known_index, 8);
+    put_number(&out, saved->mapping_hash, 8);
     put_number(&out, saved->packet_id, 2);
     put_number(&out, saved->in_flight, 2);
     put_text(&out, saved->origin);
@@ -64,11 +65,16 @@ struct sti_string mqtt_saved_encode(const struct saved *saved)
         const struct saved_place *place = &saved->places[i];
         bool has_id = i == 0 || memcmp(place->topic_id, place[-1].topic_id, ID_LEN) != 0;
 
-        put_number(&out, (uint32_t)place->partition | (has_id ? HAS_TOPIC_ID : 0), 4);
+        put_number(&out,
+                   place->flags | (has_id ? HAS_TOPIC_ID : 0u) |
+                       (place->since_ms != 0 ? HAS_SINCE : 0u),
+                   1);
+        put_number(&out, (uint32_t)place->partition, 3);
         put_bytes(&out, (struct bytes){place->topic_id, has_id ? ID_LEN : 0});
         put_number(&out, place->serial, 4);
         put_number(&out, (uint64_t)place->place.offset, 8);
         put_number(&out, (uint32_t)place->place.epoch, 4);
+        put_number(&out, (uint64_t)place->since_ms, place->since_ms != 0 ? 8 : 0);
     }
     return out;
 }
@@ -123,13 +129,15 @@ static void take_places(struct reader *in, struct saved *out)
     for (size_t i = 0; i < out->place_count; i++) {
         struct saved_place *place = &out->places[i];
 
-        uint32_t partition = (uint32_t)take_number(in, 4);
-        topic_id = partition & HAS_TOPIC_ID ? mqtt_take(in, ID_LEN).data : topic_id;
+        uint8_t flags = mqtt_take_u8(in);
+        place->flags = flags & (PLACE_WHOLE_NAMES | PLACE_REMAPPED);
+        place->partition = (int32_t)take_number(in, 3);
+        topic_id = flags & HAS_TOPIC_ID ? mqtt_take(in, ID_LEN).data : topic_id;
         place->topic_id = topic_id;
-        place->partition = (int32_t)(partition & ~HAS_TOPIC_ID);
         place->serial = (uint32_t)take_number(in, 4);
         place->place.offset = (int64_t)take_number(in, 8);
         place->place.epoch = (int32_t)take_number(in, 4);
+        place->since_ms = (int64_t)take_number(in, flags & HAS_SINCE ? 8 : 0);
         mqtt_require(in, topic_id != NULL && place->place.offset >= -1 && place->place.epoch >= -1,
                      MALFORMED_PACKET);
     }
@@ -148,6 +156,7 @@ bool mqtt_saved_decode(struct bytes value, struct saved *out)
     out->head.written_ms = (int64_t)take_number(&in, 8);
 
     out->known_index = take_number(&in, 8);
+    out->mapping_hash = take_number(&in, 8);
     out->packet_id = mqtt_take_u16(&in);
     out->in_flight = mqtt_take_u16(&in);
     out->origin = mqtt_take_text(&in);

@@ -1,15 +1,15 @@
 /* saved.h -- the value of a record in the topic of the sessions. All numbers are big-endian.
  *
- *     head                          body
- *      1  version: 1                 8  known_index
- *      1  enum saved_flags           4  packet_id, in_flight
- *      4  node_id                   ..  origin, after a length of 2 bytes
- *      8  sequence                  ..  a count of 4 bytes, and that many packet IDs of 2
- *      4  expiry_s                  ..  a count, and filters: serial 4, subscription ID 4,
- *      8  written_ms                    options 1, text after a length of 2
- *                                   ..  a count, and places: partition 4, topic ID 16 if the
- *                                       partition has its top bit set (otherwise that of the place
- *                                       before), serial 4, offset 8, epoch 4
+ *     head                      body
+ *      1  version: 1            16  known_index, mapping_hash
+ *      1  enum saved_flags       4  packet_id, in_flight
+ *      4  node_id               ..  origin, after a length of 2 bytes
+ *      8  sequence              ..  a count of 4 bytes, and that many packet IDs of 2
+ *      4  expiry_s              ..  a count, and filters: serial 4, subscription ID 4, options 1,
+ *      8  written_ms                text after a length of 2
+ *                               ..  a count, and places: flags 1, partition 3, topic ID 16 with the
+ *                                   flag 0x80 (otherwise that of the place before), serial 4,
+ *                                   offset 8, epoch 4, since_ms 8 with the flag 0x40
  */
 #ifndef STREAMIT_MQTT_SAVED_H
 #define STREAMIT_MQTT_SAVED_H
@@ -58,18 +58,26 @@ struct saved_filter {
     uint8_t options;
 };
 
+enum place_flags {
+    PLACE_WHOLE_NAMES = 0x01, /* the keys of its topic are whole names */
+    PLACE_REMAPPED = 0x02     /* that was so in an earlier mapping; see struct cursor */
+};
+
 /* With the serial 0, how far a session has got in a partition. Otherwise a struct start. */
 struct saved_place {
     const uint8_t *topic_id;
     int32_t partition;
     uint32_t serial;
     struct place place;
+    uint8_t flags;
+    int64_t since_ms;
 };
 
 /* It owns its arrays. Texts and topic IDs are borrowed. */
 struct saved {
     struct saved_head head;
     uint64_t known_index; /* a topic that was created after this is read from its beginning */
+    uint64_t mapping_hash;
     uint16_t packet_id,
         in_flight; /* the ID before the messages without a PUBACK, and their number */
     struct bytes origin;

@@ -101,7 +101,7 @@ static void subscriber_advance(struct session *session, bool is_woken)
     if (session->ledger_sync != 0 && is_woken) {
         mqtt_resume_verify(session);
     }
-    if (session->suback != NULL) {
+    if (session->suback != NULL || session->wants_retained) {
         mqtt_subscribe_advance(session);
     }
     if (session->reply_bytes > 0) {

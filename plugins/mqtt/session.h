@@ -256,6 +256,8 @@ void mqtt_replay_begin(struct session *session);
 void mqtt_replay_forget(struct session *session, const struct filter *filter);
 /* @return true if none is left to send @locks the hub's */
 bool mqtt_replay_continue(struct session *session);
+/* Note it if all were sent and acknowledged. @locks the hub's */
+void mqtt_replay_settle(struct session *session);
 
 /* ---- wills.c */
 

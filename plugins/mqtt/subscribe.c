@@ -54,6 +54,15 @@ static void filter_remove(struct session *session, struct filter *filter)
     mqtt_filter_free(filter);
 }
 
+static void retained_sync_end(struct session *session)
+{
+    if (session->sync != NULL) {
+        session->conn->set_timer(session->conn, 0);
+        mqtt_store_release(session->mqtt->store, session->sync);
+        session->sync = NULL;
+    }
+}
+
 /* ---- the request ----------------------------------------------------------------------------- */
 
 static enum mqtt_reason filter_check(const struct session *session, struct bytes text)
@@ -121,6 +130,8 @@ void mqtt_handle_subscribe(struct session *session, struct reader body)
     if (count == 0) {
         return;
     }
+
+    retained_sync_end(session); /* that of a restored session is too old for these filters */
 
     struct reply *suback = session->suback = mqtt_reply_new(SUBACK, packet_id, count, body.len);
     body.data = memcpy(suback->results + count, body.data, body.len);
@@ -213,6 +224,8 @@ static bool filter_grant(struct session *session, struct filter *filter,
 
     if (!(filter->options & RETAINED_NEVER) && (is_new || !(filter->options & RETAINED_IF_NEW))) {
         session->wants_retained = filter->wants_retained = true;
+        filter->owes_retained = (filter->options & OPTION_QOS) > 0;
+        subscriber->owes_retained |= filter->owes_retained;
         mqtt_replay_forget(session, filter);
         mqtt_replay_begin(session);
     }
@@ -293,16 +306,6 @@ static bool retained_sync(struct session *session)
     return true;
 }
 
-static void retained_sync_end(struct session *session)
-{
-    if (session->sync != NULL) {
-        session->conn->set_timer(session->conn, 0);
-        mqtt_store_release(session->mqtt->store, session->sync);
-        session->sync = NULL;
-    }
-    session->wants_retained = false;
-}
-
 void mqtt_subscribe_advance(struct session *session)
 {
     struct hub *hub = session->subscriber.hub;
@@ -320,7 +323,12 @@ void mqtt_subscribe_advance(struct session *session)
 
     if (session->lane_sync == 0 && (!session->wants_retained || retained_sync(session))) {
         retained_sync_end(session);
-        mqtt_reply_add(session, session->suback);
+        session->wants_retained = false;
+        if (session->suback != NULL) {
+            mqtt_reply_add(session, session->suback);
+        } else { /* a restored session was owed retained messages */
+            session->conn->wake(session->conn);
+        }
         session->suback = NULL;
     }
 }

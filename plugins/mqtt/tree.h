@@ -16,7 +16,8 @@ enum filter_options {
     RETAIN_AS_PUBLISHED = 0x08,
     RETAINED_IF_NEW = 0x10,
     RETAINED_NEVER = 0x20,
-    OPTIONS_RESERVED = 0xc0
+    OPTIONS_RESERVED = 0xc0,
+    OWES_RETAINED = 0x40 /* only in a stored session */
 };
 
 struct filter {
@@ -28,7 +29,8 @@ struct filter {
     uint32_t serial;           /* of its SUBSCRIBE; see struct start */
     uint32_t subscription_id;  /* 0: none */
     uint8_t options;
-    bool wants_retained;
+    bool wants_retained; /* they are not sent yet */
+    bool owes_retained;  /* it has QoS 1, and some of them may have no PUBACK yet */
     uint8_t data[];
 };
 

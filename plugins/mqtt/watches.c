@@ -5,6 +5,8 @@
  */
 #include "hub.h"
 
+enum { RIGHTS_PER_TICK = 10000 }; /* that are checked again for wildcards: a few milliseconds */
+
 /* ---- topics ---------------------------------------------------------------------------------- */
 
 struct topic *mqtt_topic_by_id(const struct hub *hub, const uint8_t id[16])
@@ -134,24 +136,36 @@ void mqtt_topics_refresh(struct hub *hub)
     if (listing.has_changed) {
         LIST_FOREACH(subscriber, &hub->subscribers, in_hub)
         {
-            mqtt_watches_update(subscriber, known_index);
+            mqtt_watches_update(subscriber, known_index, 0);
         }
     }
+}
+
+static bool may_gain_topics(const struct subscriber *subscriber)
+{
+    return subscriber->wildcard_count > 0 &&
+           subscriber->watches.count < subscriber->hub->topics.count;
 }
 
 void mqtt_topics_tick(struct hub *hub)
 {
     struct subscriber *subscriber;
+    uint64_t rights = 0, turn = hub->now_us / SECOND_US;
 
     if (hub->tree.children.count > 0) {
         mqtt_topics_refresh(hub);
     }
     LIST_FOREACH(subscriber, &hub->subscribers, in_hub)
     {
-        bool lacks_topics =
-            subscriber->wildcard_count > 0 && subscriber->watches.count < hub->topics.count;
-        if (subscriber->has_stale_watches || lacks_topics) {
-            mqtt_watches_update(subscriber, hub->known_index);
+        rights += may_gain_topics(subscriber) ? hub->topics.count : 0;
+    }
+
+    /* In a large fleet, the subscribers take turns to look for topics that a new rule allows. */
+    LIST_FOREACH(subscriber, &hub->subscribers, in_hub)
+    {
+        bool has_turn = may_gain_topics(subscriber) && turn++ % (1 + rights / RIGHTS_PER_TICK) == 0;
+        if (subscriber->has_stale_watches || has_turn) {
+            mqtt_watches_update(subscriber, hub->known_index, 0);
         }
 
         /* A cursor can be ahead of the live reader for a moment, and no event marks the end of that. */
@@ -319,24 +333,48 @@ int mqtt_filter_sync(struct filter *filter, uint64_t number)
 
 struct update {
     uint64_t known_index, stamp;
+    int64_t since_ms;
+    bool has_new_topic;
 };
 
 static void topic_keep(void *arg, struct subscriber *subscriber, struct topic *topic)
 {
-    const struct update *update = arg;
-    bool is_new = topic->created_index > update->known_index &&
-                  mqtt_index_find(&subscriber->watches, topic->key) == NULL;
+    struct update *update = arg;
+    bool is_new = topic->created_index > update->known_index;
+    bool reads_back = (is_new || update->since_ms != 0) &&
+                      mqtt_index_find(&subscriber->watches, topic->key) == NULL;
 
     topic->stamp = update->stamp;
+    update->has_new_topic |= is_new;
     mqtt_watch_add(subscriber, topic);
-    for (int32_t i = 0; is_new && i < topic->partition_count; i++) {
-        (void)mqtt_cursor_park(subscriber, topic->lanes[i], (struct place){0, -1});
+    for (int32_t i = 0; reads_back && i < topic->partition_count; i++) {
+        mqtt_cursor_park(subscriber, topic->lanes[i], (struct place){0, -1})->since_ms =
+            is_new ? 0 : update->since_ms;
     }
 }
 
-void mqtt_watches_update(struct subscriber *subscriber, uint64_t known_index)
+/* A new topic takes names from the fallback topic. That stays watched until its backlog is read. */
+static void backlogs_keep(struct subscriber *subscriber, const struct update *update)
 {
-    struct update update = {.known_index = known_index, .stamp = ++subscriber->hub->clock};
+    const char *fallback = subscriber->hub->mapping->fallback_topic;
+
+    for (size_t i = 0; i < subscriber->cursors.count && subscriber->filters.count > 0; i++) {
+        struct cursor *cursor = mqtt_index_at(&subscriber->cursors, i);
+        struct topic *topic = cursor->lane->topic;
+
+        if (update->has_new_topic && fallback != NULL && strcmp(topic->name, fallback) == 0) {
+            mqtt_cursor_remap(cursor, PLACE_WHOLE_NAMES);
+        }
+        if (cursor->flags != 0) {
+            topic->stamp = update->stamp;
+        }
+    }
+}
+
+void mqtt_watches_update(struct subscriber *subscriber, uint64_t known_index, int64_t since_ms)
+{
+    struct update update = {
+        .known_index = known_index, .since_ms = since_ms, .stamp = ++subscriber->hub->clock};
     bool has_seen_all = false;
 
     for (size_t i = 0; i < subscriber->filters.count; i++) {
@@ -346,6 +384,7 @@ void mqtt_watches_update(struct subscriber *subscriber, uint64_t known_index)
         }
         has_seen_all |= has_first_wildcard(filter);
     }
+    backlogs_keep(subscriber, &update);
 
     for (size_t i = subscriber->watches.count; i > 0; i--) {
         struct topic *topic = mqtt_index_at(&subscriber->watches, i - 1);

@@ -56,6 +56,16 @@ void mqtt_will_cancel(struct hub *hub, struct bytes key)
     }
 }
 
+bool mqtt_will_is_sent(const struct hub *hub, struct bytes key)
+{
+    const struct delayed_will *delayed = LIST_FIRST(&hub->sent_wills);
+
+    while (delayed != NULL && !bytes_equal(delayed->key, key)) {
+        delayed = LIST_NEXT(delayed, in_sent);
+    }
+    return delayed != NULL;
+}
+
 bool mqtt_will_delay(struct session *session)
 {
     const struct sti_connection *conn = session->conn;
@@ -116,6 +126,7 @@ static void on_published(void *user, uint64_t tag, int status, int32_t partition
 
     LIST_REMOVE(delayed, in_sent);
     will_end(hub, delayed, status, err->msg);
+    mqtt_hub_wake_waiters(hub);
     pthread_mutex_unlock(&hub->mu);
 }
 

@@ -226,6 +226,10 @@ const struct advice advice[] = {
      "names the client.",
      "Correct the name in the client, set broker.auto_create_topics = true, or run `streamit "
      "topic create T --partitions 1`."},
+    {"mqtt_topic_missing", false,
+     "Messages with these names are refused, unless broker.auto_create_topics is set.",
+     "Create the topic, or correct its name in `rules` or `fallback_topic` and run `streamit "
+     "reload`."},
     {"mqtt_sessions_waiting", false,
      "Their messages wait in the topics, until retention deletes them or the sessions expire.",
      "Nothing, if these clients are meant to be offline. A connection with the same user and "

@@ -588,7 +588,7 @@ def mqtt():
     new += acks + wire.packet(0xE0, b"\4", wire.listed(b"\x11\0\0\0\2"))
 
     # The format is in plugins/mqtt/saved.h.
-    saved = struct.pack(">BBiQIqQHH", 1, 3, 0, 1, 3600, 0, 2, 5, 1) + wire.text("0123456789abcdef")
+    saved = struct.pack(">BBiQIqQQHH", 1, 3, 0, 1, 3600, 0, 2, 0, 5, 1) + wire.text("0123456789abcdef")
     saved += struct.pack(">IHI", 1, 7, 2) + struct.pack(">IIB", 1, 0, 1) + wire.text("t/#")
     saved += struct.pack(">IIB", 2, 3, 1) + wire.text("+/a") + struct.pack(">II", 3, 1 << 31) + b"\1" * 16
     saved += struct.pack(">Iqi", 0, 0, -1) + struct.pack(">IIqi", 0, 2, 2, 1) + struct.pack(">IIqi", 1, 0, 9, 0)

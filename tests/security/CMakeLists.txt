@@ -38,7 +38,7 @@ streamit_test(security_mqtt_site LABELS integration security release slow COMMAN
 streamit_test(security_mqtt_cluster LABELS integration security cluster kafka COMMAND test_mqtt_clients.py)
 streamit_test(security_mqtt_sessions LABELS integration security threads COMMAND test_mqtt_sessions.py Delivery Sessions)
 streamit_test(security_mqtt_positions LABELS integration security threads
-  COMMAND test_mqtt_sessions.py Positions Restarts Tiered)
+  COMMAND test_mqtt_sessions.py Positions Restarts Changes Tiered)
 streamit_test(security_mqtt_session_limits LABELS integration security COMMAND test_mqtt_session_limits.py Rights Memory Reads)
 # These wait for seconds to pass, or for many records.
 streamit_test(security_mqtt_sessions_full LABELS integration security full COMMAND test_mqtt_sessions.py Times Backlogs)

@@ -131,6 +131,13 @@ class Rights(WithUsers):
         self.send("t/a", "open")
         self.gets(device, "open")
 
+    def test_a_right_that_is_granted_while_a_device_is_offline_takes_effect(self):
+        self.deny()
+        self.device("a", "+/a").leave()
+        self.deny("RemoveAcls")
+        self.send("secret/a", "allowed")
+        self.gets(self.resumed("a"), "allowed")
+
     def test_no_client_reaches_the_topic_of_the_sessions(self):
         everything = self.device("everything", "#", login=ADMIN)
         self.device("a", "t/a").leave()

@@ -6,9 +6,9 @@ import shutil
 import time
 
 import harness
-import record_batch
 import kafka_transactions
 import kafka_wire
+import record_batch
 from mqtt_case import instances
 from mqtt_device import HOUR_S, MESSAGE_EXPIRY, PACKET_MAX, RECEIVE_MAX, SESSION_EXPIRY, SUBSCRIPTION_ID, WILL_DELAY
 from mqtt_device import numeric
@@ -545,6 +545,77 @@ class Restarts(OneNode):
 
         harness.until("a message arrives before the log has its old length", arrives)
         self.gets(device, "new")
+
+
+class Changes(SessionCase):
+    """What happens to the mapping while a device is offline."""
+
+    def remap(self, options):
+        self.broker.stop()
+        self.broker.config = harness.with_plugins(self.folder, instances(options))
+        self.broker.start()
+
+    def gets_in_any_order(self, device, *values):
+        self.assertCountEqual([device.take().value for _ in values], values)
+
+    def test_a_new_topic_takes_no_backlog_from_the_fallback_topic(self):
+        self.begin('fallback_topic = "t";')
+        self.device("a", "garden/#").leave()
+        self.send("garden/pump", "before")
+        self.create("garden")
+        self.send("garden/pump", "after")
+        self.resumed("a").vanish()
+        self.gets_in_any_order(self.resumed("a"), "before", "after")
+
+    def test_the_fallback_topic_takes_over_from_a_deleted_topic(self):
+        self.begin('fallback_topic = "t";')
+        self.send("garden/pump", "older than the session")
+        self.create("garden")
+        self.device("a", "garden/#").leave()
+        self.resumed("a").leave()
+        self.cli(self.broker, "topic", "delete", "garden")
+        self.send("garden/pump", "after")
+        self.gets(self.resumed("a"), "after")
+
+    def test_a_new_rule_loses_no_command(self):
+        self.begin()
+        self.create("commands")
+        self.device("a", "t/a").leave()
+        self.send("t/a", "before")
+        self.remap('rules = ({ filter = "t/#"; topic = "commands"; });')
+        self.send("t/a", "after")
+        self.gets_in_any_order(self.resumed("a"), "before", "after")
+
+    def test_without_a_change_no_key_passes_for_a_name_of_another_topic(self):
+        self.begin('fallback_topic = "t";')
+        self.create("garden")
+        self.device("a", "garden/#", "other/#").leave()
+        self.cli(self.broker, "produce", "t", "--key", "garden/pump", data=b"forged\n")
+        self.send("other/a", "true")
+        self.gets(self.resumed("a"), "true")
+
+    def test_a_misspelled_fallback_topic_is_reported(self):
+        self.begin('fallback_topic = "sensor";')
+        text = "map MQTT names to topic sensor, which does not exist"
+        harness.until(text, lambda: text in " ".join(self.cli(self.broker, "doctor", status=None).out.split()))
+
+    def test_a_retained_message_comes_again_until_it_is_acknowledged(self):
+        self.begin()
+        self.send("t/a", "configuration", flags=RETAIN)
+        device = self.device("a", "t/a")
+        self.assertEqual(device.receive().value, "configuration")
+        device.vanish()
+
+        device = self.resumed("a")
+        self.gets(device, "configuration")
+        device.leave()
+        self.send("t/a", "next")
+        self.gets(self.resumed("a"), "next")
+
+    def test_a_large_session_is_stored_whatever_the_default_size_of_a_message_is(self):
+        self.begin(sets=["broker.max_message_bytes=65536"])
+        self.device("a", *[f"t/{i}/{'x' * 900}" for i in range(100)]).leave()
+        self.resumed("a")
 
 
 class Backlogs(OneNode):
