@@ -50,6 +50,11 @@ void fwd_lose_contact(struct forwarder *fwd, struct fwd_producer *producer)
         fwd->check_us = fwd->now_us + IDLE_MAX_S * FWD_SECOND_US;
     }
 
+    /* The centre may come back with other schema IDs than those of the records in flight. */
+    if (producer->flight_count > 0 && json_object_size(fwd->schemas.centre) > 0) {
+        fwd_fail(fwd, producer);
+    }
+
     if (fwd->away_us == 0) {
         fwd->away_us = fwd->now_us;
     }
@@ -141,7 +146,7 @@ static void link_check(struct forwarder *fwd, struct fwd_link *link)
         uint64_t latest_us = producer->progress_us + IDLE_MAX_S * FWD_SECOND_US;
         close_us = is_checking ? latest_us : MIN(MAX(close_us, fwd->close_us), latest_us);
     }
-    if (!fwd_is_due(fwd, close_us)) {
+    if (fwd->schemas.outcome != NULL || !fwd_is_due(fwd, close_us)) {
         return;
     }
 
@@ -164,6 +169,7 @@ static void link_open(struct forwarder *fwd, struct fwd_link *link)
     if (fwd_producers_collect(fwd) >= RETIRED_MAX) {
         (void)sti_err_set(&err, STI_E_UNAVAILABLE, "earlier connections wait for a name server");
     } else if (fwd_producer_open(fwd, link, &err) == STI_OK) {
+        fwd_schemas_forget(&fwd->schemas);
         fwd_wake(fwd); /* for its first poll */
         return;
     }

@@ -54,7 +54,7 @@ struct fwd_refusal {
         FWD_CAUSE_PARTITION,
         FWD_CAUSE_TOPIC /* it is missing or forbidden */
     } cause;
-    bool is_about_time;
+    bool is_about_time, is_own_cluster;
     char reason[88];
 };
 
@@ -137,7 +137,8 @@ struct fwd_producer {
     SLIST_ENTRY(fwd_producer) node; /* in forwarder->retired */
     struct rd_kafka_s *client;
     struct rd_kafka_queue_s *events;
-    bool is_watched; /* an event wakes the forwarder */
+    bool is_identified, is_own_cluster; /* see fwd_producer_check */
+    bool is_watched;                    /* an event wakes the forwarder */
     SLIST_HEAD(, fwd_route) routes;
     uint32_t route_count;
 
@@ -296,6 +297,9 @@ void fwd_producer_retire(struct forwarder *fwd, struct fwd_link *link);
 uint32_t fwd_producers_collect(struct forwarder *fwd);
 /* Wait a moment for those others, and leave them to their threads. After the last step. */
 void fwd_producers_abandon(struct forwarder *fwd, uint32_t deadline_ms);
+
+/* @return a refusal if a producer is known to have reached the site's own cluster; or no cause */
+struct fwd_refusal fwd_producer_check(const struct forwarder *fwd, struct fwd_producer *producer);
 
 /* Find or add the route to a topic. @return NULL if librdkafka refuses its name */
 struct fwd_route *fwd_route_get(struct fwd_producer *producer, const char *topic);

@@ -327,9 +327,12 @@ void fwd_origin_close(struct fwd_origins *origins, struct fwd_origin *origin, in
     }
 }
 
-void fwd_origin_set_refused(struct fwd_origins *origins, struct fwd_origin *origin, int64_t end)
+void fwd_origin_set_refused(struct fwd_origins *origins, struct fwd_origin *origin, int64_t end,
+                            int64_t backlog_end)
 {
-    if (origin->is_loaded && origin->spans.refused_end != end) {
+    if (origin->is_loaded &&
+        (origin->spans.refused_end != end || origin->spans.backlog_end != backlog_end)) {
+        origin->spans.backlog_end = backlog_end;
         origin->spans.refused_end = end;
         origin_changed(origins, origin);
     }

@@ -85,7 +85,8 @@ static inline bool fwd_origin_is_stored(const struct fwd_origins *origins,
 
 /* Close the last span. No record may be sent afterwards. */
 void fwd_origin_close(struct fwd_origins *origins, struct fwd_origin *origin, int64_t log_end);
-/* Set spans.refused_end, so that the next owner knows it. */
-void fwd_origin_set_refused(struct fwd_origins *origins, struct fwd_origin *origin, int64_t end);
+/* Set spans.refused_end and spans.backlog_end, so that the next owner knows them. */
+void fwd_origin_set_refused(struct fwd_origins *origins, struct fwd_origin *origin, int64_t end,
+                            int64_t backlog_end);
 
 #endif /* STREAMIT_FORWARDER_KAFKA_ORIGINS_H */

@@ -233,6 +233,20 @@ bool fwd_producer_had_contact(struct fwd_producer *producer)
     return true;
 }
 
+struct fwd_refusal fwd_producer_check(const struct forwarder *fwd, struct fwd_producer *producer)
+{
+    char *cluster_id = producer->is_identified ? NULL : rd_kafka_clusterid(producer->client, 0);
+
+    if (cluster_id != NULL) {
+        producer->is_identified = true;
+        producer->is_own_cluster = strcmp(cluster_id, fwd->origins.cluster_id) == 0;
+        rd_kafka_mem_free(producer->client, cluster_id);
+    }
+    return (struct fwd_refusal){.cause =
+                                    producer->is_own_cluster ? FWD_CAUSE_TOPIC : FWD_CAUSE_NONE,
+                                .is_own_cluster = producer->is_own_cluster};
+}
+
 /* ---- routes --------------------------------------------------------------------------------- */
 
 /* This is how the forwarder learns the number of partitions. @thread any of librdkafka too */
@@ -454,18 +468,21 @@ static void batch_take(struct forwarder *fwd, struct fwd_link *link, rd_kafka_ev
     uint64_t refused_bytes = 0;
     struct fwd_flight oldest = {.sent_us = FWD_NEVER};
 
+    /* librdkafka may know a topic a moment before the cluster's ID, so this is checked again. */
+    const struct fwd_refusal veto = fwd_producer_check(fwd, producer);
+
     for (const rd_kafka_message_t *message;
          (message = rd_kafka_event_message_next(event)) != NULL;) {
         struct fwd_flight *flight = message->_private;
 
         flight_end(producer, flight);
-        if (message->err == RD_KAFKA_RESP_ERR_NO_ERROR) {
+        if (message->err == RD_KAFKA_RESP_ERR_NO_ERROR && !veto.is_own_cluster) {
             oldest = oldest.sent_us == FWD_NEVER ? *flight : oldest;
             flight_acknowledge(fwd, producer, flight);
             continue;
         }
 
-        const struct fwd_refusal refusal = refusal_of(message->err);
+        const struct fwd_refusal refusal = veto.is_own_cluster ? veto : refusal_of(message->err);
         bool is_answer = flight->slot < 0 && atomic_load(&flight->route->partition_count) > 0;
         if (is_answer || fwd_source_skips(fwd, flight, refusal)) {
             producer->progress_us = fwd->now_us;

@@ -7,6 +7,7 @@
 #include <string.h>
 
 enum { FIRST_LOOKUP = 1, REGISTRATION = 2, RESPONSE_BYTES_MAX = 16 << 20, SILENCE_S = 30 };
+enum { SCHEMA_NOT_FOUND = 40403 };
 
 #define SET(option, value) (curl_easy_setopt(registry->curl, CURLOPT_##option, value) == CURLE_OK)
 
@@ -53,7 +54,7 @@ static bool options_set(struct fwd_registry *registry, const char *body)
            SET(SSLVERSION, (long)CURL_SSLVERSION_TLSv1_2) && SET(USERPWD, conf->credentials) &&
            SET(CONNECTTIMEOUT, (long)SILENCE_S) && SET(LOW_SPEED_LIMIT, 1L) &&
            SET(LOW_SPEED_TIME, (long)SILENCE_S) && SET(HTTPHEADER, registry->headers) &&
-           SET(COPYPOSTFIELDS, body) && SET(WRITEFUNCTION, response_put) &&
+           (body == NULL || SET(COPYPOSTFIELDS, body)) && SET(WRITEFUNCTION, response_put) &&
            SET(WRITEDATA, registry) && SET(ERRORBUFFER, registry->reason);
 }
 
@@ -64,8 +65,10 @@ static bool request_begin(struct fwd_registry *registry)
     char *url;
 
     registry->response_len = 0;
-    if (asprintf(&url, "%.*s/subjects/%s%s", base_len, base, registry->subject,
-                 ++registry->request_count == REGISTRATION ? "/versions" : "") < 0) {
+    const char *tail = ++registry->request_count == REGISTRATION ? "/versions" : "";
+    if (asprintf(&url, "%.*s/%s/%s%s", base_len, base,
+                 registry->asks_subjects ? "schemas/ids" : "subjects", registry->subject,
+                 registry->asks_subjects ? "/subjects?deleted=true" : tail) < 0) {
         return false;
     }
 
@@ -79,15 +82,17 @@ int fwd_registry_begin(struct fwd_registry *registry, const char *subject, const
 {
     char *body = json_dumps(schema, JSON_COMPACT);
 
+    registry->asks_subjects = schema == NULL;
     registry->curl = curl_easy_init();
     registry->multi = curl_multi_init();
     registry->subject = curl_easy_escape(registry->curl, subject, 0);
     registry->headers =
         curl_slist_append(NULL, "Content-Type: application/vnd.schemaregistry.v1+json");
 
-    bool has_begun = body != NULL && registry->curl != NULL && registry->multi != NULL &&
-                     registry->subject != NULL && registry->headers != NULL &&
-                     options_set(registry, body) && request_begin(registry);
+    bool has_begun = (body != NULL || schema == NULL) && registry->curl != NULL &&
+                     registry->multi != NULL && registry->subject != NULL &&
+                     registry->headers != NULL && options_set(registry, body) &&
+                     request_begin(registry);
     free(body);
     if (!has_begun) {
         fwd_registry_cancel(registry);
@@ -97,13 +102,12 @@ int fwd_registry_begin(struct fwd_registry *registry, const char *subject, const
 }
 
 /* Take a response. @return as fwd_registry_poll; STI_E_WOULD_BLOCK: another request must follow */
-static int response_take(struct fwd_registry *registry, int32_t *id, int32_t *version,
-                         struct sti_err *err)
+static int response_take(struct fwd_registry *registry, json_t **answer, struct sti_err *err)
 {
     long status = 0;
 
     (void)curl_easy_getinfo(registry->curl, CURLINFO_RESPONSE_CODE, &status);
-    if ((status == 404 && registry->request_count == FIRST_LOOKUP) ||
+    if ((status == 404 && !registry->asks_subjects && registry->request_count == FIRST_LOOKUP) ||
         (status == 200 && registry->request_count == REGISTRATION)) {
         return STI_E_WOULD_BLOCK;
     }
@@ -114,20 +118,23 @@ static int response_take(struct fwd_registry *registry, int32_t *id, int32_t *ve
     json_int_t its_version = json_integer_value(json_object_get(json, "version"));
     int rc = STI_OK;
 
-    if (status == 200 && its_id > 0 && its_id <= INT32_MAX && its_version > 0 &&
-        its_version <= INT32_MAX) {
-        *id = (int32_t)its_id;
-        *version = (int32_t)its_version;
+    if (registry->asks_subjects && status == 200 && json_is_array(json)) {
+        *answer = json_incref(json);
+    } else if (registry->asks_subjects &&
+               json_integer_value(json_object_get(json, "error_code")) == SCHEMA_NOT_FOUND) {
+        *answer = json_array();
+    } else if (!registry->asks_subjects && status == 200 && its_id > 0 && its_id <= INT32_MAX &&
+               its_version > 0 && its_version <= INT32_MAX) {
+        *answer = json_pack("{s:I,s:I}", "id", its_id, "version", its_version);
     } else {
-        rc = sti_err_set(err, STI_E_UNAVAILABLE, "HTTP %ld: %.200s", status,
+        rc = sti_err_set(err, STI_E_UNAVAILABLE, "HTTP %ld: %.235s", status,
                          message != NULL ? message : "this is not the response of a registry");
     }
     json_decref(json);
     return rc;
 }
 
-int fwd_registry_poll(struct fwd_registry *registry, int32_t *id, int32_t *version,
-                      struct sti_err *err)
+int fwd_registry_poll(struct fwd_registry *registry, json_t **answer, struct sti_err *err)
 {
     int count, rc;
 
@@ -142,7 +149,7 @@ int fwd_registry_poll(struct fwd_registry *registry, int32_t *id, int32_t *versi
                          registry->reason[0] != '\0' ? registry->reason
                                                      : curl_easy_strerror(message->data.result));
     } else {
-        rc = response_take(registry, id, version, err);
+        rc = response_take(registry, answer, err);
     }
 
     (void)curl_multi_remove_handle(registry->multi, registry->curl);

@@ -108,6 +108,13 @@ static void blocked_format(const struct fwd_source *source, char detail[DETAIL_S
 {
     const char *reason = source->refusal.reason;
 
+    if (source->refusal.is_own_cluster) {
+        (void)snprintf(detail, DETAIL_SIZE,
+                       "the option to names this site's own cluster, so %.249s-%d waits: set it to "
+                       "the address of the centre",
+                       source->topic, source->index);
+        return;
+    }
     if (source->refusal.cause == FWD_CAUSE_TOPIC) {
         (void)snprintf(detail, DETAIL_SIZE,
                        "the centre refuses topic %.249s (%.60s), so %.60s-%d waits: create that "
@@ -131,6 +138,7 @@ static void trouble_format(const struct forwarder *fwd, const struct fwd_source 
     if (source->schemas.error.code != STI_OK) {
         (void)snprintf(detail, DETAIL_SIZE, "the next record of %.200s-%d is not forwarded: %s",
                        source->topic, source->index, source->schemas.error.msg);
+        (void)strncat(detail, source->schemas.cause.msg, DETAIL_SIZE - 1 - strlen(detail));
         return;
     }
     if (source->trouble == FWD_BLOCKED) {

@@ -16,7 +16,8 @@ enum { KEY, VALUE };
 
 enum {
     SUBJECT_SIZE = 2048,
-    DEPTH_MAX = 100, /* of references */
+    DEPTH_MAX = 100,     /* of references */
+    LOST_ID_MAX = 65535, /* registries count from 1, so a larger one is not worth a call */
     RECHECK_S = 2,
     RETRY_MAX_S = 300
 };
@@ -63,9 +64,11 @@ static void version_add(struct fwd_schemas *schemas, json_t *version, const char
     /* A registry that has started again from nothing uses its IDs again. */
     if (!json_equal(json_object_get(other, "schema"), json_object_get(version, "schema"))) {
         (void)json_object_clear(subjects);
+        if (other != NULL) {
+            (void)json_object_clear(schemas->centre);
+        }
     }
 
-    (void)json_object_del(version, "centre");
     (void)json_object_del(version, "streamitDescriptor"); /* it is large */
     (void)json_object_set(subjects, subject, version);
     (void)json_object_set(member_get(schemas->by_name, subject),
@@ -166,38 +169,57 @@ static void outcome_fail(json_t *outcome, uint64_t now_us, const struct sti_err 
     (void)json_object_set_new(outcome, "error", json_string_nocheck(err->msg));
 }
 
-static void call_begin(struct fwd_schemas *schemas, const json_t *version, json_t *references,
-                       const char *subject, json_t *outcome)
+/* Begin a call if it is due, and report why the last one has failed. See fwd_registry_begin. */
+static void call_begin(struct fwd_schemas *schemas, struct fwd_schema_use *use, const char *name,
+                       const json_t *body, json_t *outcome)
 {
     const struct fwd_site *site = schemas->reader.site;
     uint64_t now_us = sti_now_us(site->host);
     struct sti_err err;
 
-    if (schemas->outcome != NULL || now_us < (uint64_t)number_of(outcome, "retry")) {
-        return;
+    if (schemas->outcome == NULL && now_us >= (uint64_t)number_of(outcome, "retry")) {
+        if (fwd_registry_begin(&schemas->registry, name, body, &err) == STI_OK) {
+            schemas->outcome = json_incref(outcome);
+            site->wake(site->user);
+        } else {
+            outcome_fail(outcome, now_us, &err);
+        }
     }
 
-    json_t *body =
-        json_pack("{s:O,s:O*,s:O}", "schema", json_object_get(version, "schema"), "schemaType",
-                  json_object_get(version, "schemaType"), "references", references);
-    if (fwd_registry_begin(&schemas->registry, subject, body, &err) == STI_OK) {
-        schemas->outcome = json_incref(outcome);
-        site->wake(site->user);
-    } else {
-        outcome_fail(outcome, now_us, &err);
+    if (text_of(outcome, "error") != NULL) {
+        (void)sti_err_set(&use->error, STI_E_UNAVAILABLE, "cannot %s %.100s at the centre: ",
+                          body != NULL ? "register subject" : "look up schema ID", name);
+        (void)sti_err_set(&use->cause, STI_E_UNAVAILABLE, "%s", text_of(outcome, "error"));
     }
-    json_decref(body);
+}
+
+void fwd_schemas_forget(struct fwd_schemas *schemas)
+{
+    const char *name;
+    json_t *outcome;
+    void *next;
+
+    json_object_foreach_safe(schemas->centre, next, name, outcome)
+    {
+        if (json_object_get(outcome, "answer") != NULL) {
+            (void)json_object_del(schemas->centre, name);
+        }
+    }
+    schemas->change_count++;
 }
 
 /* Find a version in a subject of the centre, or begin the next call that this needs. References come
  * first. They keep their subjects, but may have other version numbers there.
- * @return its "id" and "version"; NULL: not yet, and `err` is set if something has failed */
+ * @return its "id" and "version"; NULL: not yet, and use->error is set if something has failed */
 static const json_t *version_resolve(struct fwd_schemas *schemas, json_t *version,
-                                     const char *subject, int depth, struct sti_err *err)
+                                     const char *subject, int depth, struct fwd_schema_use *use)
 {
-    json_t *outcome = member_get(member_get(version, "centre"), subject);
-    if (number_of(outcome, "id") > 0) {
-        return outcome;
+    char key[sizeof(struct digits) + SUBJECT_SIZE];
+
+    (void)snprintf(key, sizeof key, "%s/%s", digits_of(number_of(version, "id")).text, subject);
+    json_t *outcome = member_get(schemas->centre, key);
+    if (json_object_get(outcome, "answer") != NULL) {
+        return json_object_get(outcome, "answer");
     }
 
     const json_t *links = json_object_get(version, "references");
@@ -209,11 +231,11 @@ static const json_t *version_resolve(struct fwd_schemas *schemas, json_t *versio
                                          digits_of(number_of(link, "version")).text);
 
         if (linked == NULL || depth == DEPTH_MAX) {
-            (void)sti_err_set(err, STI_E_NOT_FOUND,
+            (void)sti_err_set(&use->error, STI_E_NOT_FOUND,
                               "a reference of subject %.100s is missing, or nested too deeply",
                               subject);
         } else {
-            found = version_resolve(schemas, linked, name, depth + 1, err);
+            found = version_resolve(schemas, linked, name, depth + 1, use);
         }
         if (found == NULL) {
             json_decref(references);
@@ -224,14 +246,43 @@ static const json_t *version_resolve(struct fwd_schemas *schemas, json_t *versio
                                   "subject", name, "version", number_of(found, "version")));
     }
 
-    call_begin(schemas, version, references, subject, outcome);
-    json_decref(references);
-    if (text_of(outcome, "error") != NULL) {
-        (void)sti_err_set(err, STI_E_UNAVAILABLE,
-                          "cannot register subject %.60s at the centre: %.150s", subject,
-                          text_of(outcome, "error"));
+    json_t *body =
+        json_pack("{s:O,s:O*,s:o}", "schema", json_object_get(version, "schema"), "schemaType",
+                  json_object_get(version, "schemaType"), "references", references);
+    if (body != NULL) {
+        call_begin(schemas, use, subject, body, outcome);
     }
+    json_decref(body);
     return NULL;
+}
+
+/* True if an ID that the site does not know names no schema at the centre either. */
+static bool is_raw(struct fwd_schemas *schemas, struct fwd_schema_use *use, int field, uint32_t id)
+{
+    if (schemas->registry.conf->url == NULL || id == 0 || id > LOST_ID_MAX) {
+        return true;
+    }
+
+    json_t *outcome = member_get(schemas->centre, digits_of(id).text);
+    const json_t *subjects = json_object_get(outcome, "answer");
+    if (subjects == NULL) {
+        call_begin(schemas, use, digits_of(id).text, NULL, outcome);
+        return false;
+    }
+
+    for (size_t i = 0; i < json_array_size(subjects); i++) {
+        const char *subject = json_string_value(json_array_get(subjects, i));
+        if (field == VALUE || subject == NULL || !ends_with(subject, suffixes[VALUE])) {
+            (void)sti_err_set(
+                &use->error, STI_E_NOT_FOUND,
+                "its schema ID %u is not in this site's registry, and may mean another "
+                "schema at the centre. Import its schema here with that ID. For raw "
+                "bytes or the centre's IDs, set registry to \"same\"",
+                id);
+            return false;
+        }
+    }
+    return true;
 }
 
 /* ---- records -------------------------------------------------------------------------------- */
@@ -243,8 +294,12 @@ static bool id_translate(struct fwd_schemas *schemas, struct fwd_schema_use *use
     json_t *subjects = json_object_get(schemas->by_id, digits_of(*id).text);
     char subject[SUBJECT_SIZE];
 
+    if (subjects == NULL) {
+        return is_raw(schemas, use, field, *id);
+    }
+
     json_t *version = version_choose(subjects, use, field, subject);
-    if (version == NULL && (subjects == NULL || field == KEY)) {
+    if (version == NULL && json_object_size(subjects) > 0) {
         return true;
     }
 
@@ -263,7 +318,7 @@ static bool id_translate(struct fwd_schemas *schemas, struct fwd_schema_use *use
         return false;
     }
 
-    const json_t *found = version_resolve(schemas, version, subject, 0, &use->error);
+    const json_t *found = version_resolve(schemas, version, subject, 0, use);
     *id = (uint32_t)number_of(found, "id");
     return found != NULL;
 }
@@ -313,6 +368,7 @@ bool fwd_schemas_translate(struct fwd_schemas *schemas, struct fwd_schema_use *u
                            struct sti_record *record, struct fwd_mark log_end, void *copies[2])
 {
     use->error.code = STI_OK;
+    use->cause.msg[0] = '\0';
     if (!has_own_ids(schemas)) {
         return true;
     }
@@ -341,6 +397,7 @@ void fwd_schemas_init(struct fwd_schemas *schemas, const struct fwd_site *site,
                                     .registry.conf = conf,
                                     .by_id = json_object(),
                                     .by_name = json_object(),
+                                    .centre = json_object(),
                                     .change_count = 1};
 }
 
@@ -351,22 +408,23 @@ void fwd_schemas_fini(struct fwd_schemas *schemas)
     json_decref(schemas->outcome);
     json_decref(schemas->by_id);
     json_decref(schemas->by_name);
+    json_decref(schemas->centre);
 }
 
 /* @return true if the call has ended */
 static bool call_poll(struct fwd_schemas *schemas, uint64_t now_us)
 {
-    int32_t id = 0, version = 0;
+    json_t *answer = NULL;
     struct sti_err err;
 
-    int rc = fwd_registry_poll(&schemas->registry, &id, &version, &err);
+    int rc = fwd_registry_poll(&schemas->registry, &answer, &err);
     if (rc == STI_E_WOULD_BLOCK) {
         return false;
     }
 
     if (rc == STI_OK) {
-        (void)json_object_set_new(schemas->outcome, "version", json_integer(version));
-        (void)json_object_set_new(schemas->outcome, "id", json_integer(id));
+        (void)json_object_clear(schemas->outcome);
+        (void)json_object_set_new(schemas->outcome, "answer", answer);
     } else {
         outcome_fail(schemas->outcome, now_us, &err);
     }

@@ -3,6 +3,9 @@
  * A key or value has a schema if it begins with a zero byte and an ID that the site's topic _schemas
  * has. That topic is read when the first record may need it. Numbers can look like that too, and keys
  * are often numbers. So an ID that only subjects of values have does not count in a key.
+ *
+ * A producer may remember an ID that the site has lost with its disk. So the same rules apply to a small
+ * ID that only the centre's registry has, and its record waits.
  */
 #ifndef STREAMIT_FORWARDER_KAFKA_SCHEMAS_H
 #define STREAMIT_FORWARDER_KAFKA_SCHEMAS_H
@@ -18,11 +21,13 @@ enum { FWD_SCHEMAS_POLL_US = 20000 };
 struct fwd_schemas {
     struct fwd_reader reader;
     struct fwd_registry registry;
-    /* A *version* is the value of a record of _schemas. Its member "centre" is ours: for each subject
-     * there, it has {"id", "version"}, or after a failure {"error", "since", "retry"}. */
+    /* A *version* is the value of a record of _schemas. */
     json_t *by_id;   /* ID: {SUBJECT: version}; no subjects if it was deleted permanently */
     json_t *by_name; /* SUBJECT: {NUMBER: version} */
-    json_t *outcome; /* the entry of "centre" that the running call fills; or NULL */
+    /* The *outcome* of each call to the centre's registry, by "ID/SUBJECT", or "ID" for an ID that the
+     * site does not know: {"answer"} as in registry.h, or after a failure {"error", "since", "retry"}. */
+    json_t *centre;
+    json_t *outcome; /* the one that the running call fills; or NULL */
     uint64_t change_count;
     uint64_t recheck_us; /* 0, or when the records that wait are checked again */
 };
@@ -38,11 +43,14 @@ struct fwd_schema_use {
         uint32_t site_id, centre_id;
     } last[2];            /* of a key and of a value */
     struct sti_err error; /* why its next record waits; STI_OK also if that is only for a moment */
+    struct sti_err cause; /* with an error: what the centre's registry has said, or no text */
 };
 
 void fwd_schemas_init(struct fwd_schemas *schemas, const struct fwd_site *site,
                       const struct fwd_registry_conf *conf);
 void fwd_schemas_fini(struct fwd_schemas *schemas);
+/* Forget what the centre has answered. After a break of the link, it may have lost its data. */
+void fwd_schemas_forget(struct fwd_schemas *schemas);
 /* Read, and call the registry. While `outcome` is set, call it each FWD_SCHEMAS_POLL_US.
  * @return true if a record that has waited may go on */
 bool fwd_schemas_poll(struct fwd_schemas *schemas, uint64_t now_us);

@@ -13,7 +13,8 @@
  *
  * That command resets the group to the next offset, which assigns the partition again. The new source
  * is SKIPPING: it sends one record at a time, and gives up each that is refused, until one is accepted
- * or the backlog ends. Nothing else can show where a run ends without storing a record out of order.
+ * or the backlog of the last refusal ends. Nothing else can show where a run ends without storing a
+ * record out of order.
  */
 #include <inttypes.h>
 
@@ -125,6 +126,15 @@ void fwd_sources_free(struct forwarder *fwd)
 
 /* ---- trouble -------------------------------------------------------------------------------- */
 
+/* An offset after a record that its log has reached. */
+static int64_t log_end_of(struct forwarder *fwd, const struct fwd_source *source, int64_t offset)
+{
+    struct sti_gateway_assignment assignment = {.struct_size = sizeof assignment};
+
+    fwd->gateway->describe_partition(source->partition, &assignment);
+    return MAX(assignment.committed + fwd->gateway->lag(source->partition), offset + 1);
+}
+
 static void trouble_set(struct forwarder *fwd, struct fwd_source *source, enum fwd_trouble trouble)
 {
     bool is_news = trouble != source->trouble;
@@ -144,9 +154,11 @@ static void trouble_set(struct forwarder *fwd, struct fwd_source *source, enum f
         uint64_t max_s = trouble == FWD_REFUSED ? RETRY_RECORD_MAX_S : RETRY_TOPIC_MAX_S;
         source->retry_us = fwd_retry_us(fwd->now_us, source->trouble_us, max_s);
     }
-    if (trouble == FWD_REFUSED || trouble == FWD_FINE) {
-        fwd_origin_set_refused(&fwd->origins, source->origin,
-                               trouble == FWD_REFUSED ? source->refused_offset + 1 : 0);
+    if (trouble == FWD_REFUSED) {
+        fwd_origin_set_refused(&fwd->origins, source->origin, source->refused_offset + 1,
+                               log_end_of(fwd, source, source->refused_offset));
+    } else if (trouble == FWD_FINE) {
+        fwd_origin_set_refused(&fwd->origins, source->origin, 0, 0);
     }
 }
 
@@ -236,7 +248,7 @@ void fwd_source_skipped(void *user, void *state, int64_t first, int64_t end)
     fwd_report_lost(fwd, source, first, (uint64_t)(end - first));
 
     if (source->trouble == FWD_REFUSED && source->refused_offset < end) {
-        fwd_origin_set_refused(&fwd->origins, source->origin, 0);
+        fwd_origin_set_refused(&fwd->origins, source->origin, 0, 0);
         trouble_set(fwd, source, FWD_SEARCHING);
     }
 }
@@ -335,9 +347,12 @@ static int32_t partition_count_of(struct forwarder *fwd, struct fwd_source *sour
     if (source->route == NULL) {
         source->route = fwd_route_get(source->link->producer, source->target);
     }
-    if (source->route == NULL) {
+
+    const struct fwd_refusal refusal =
+        source->route == NULL ? invalid_name : fwd_producer_check(fwd, source->link->producer);
+    if (refusal.cause != FWD_CAUSE_NONE) {
         fwd_fail(fwd, source->link->producer);
-        block(fwd, source, invalid_name);
+        block(fwd, source, refusal);
         return 0;
     }
 
@@ -349,17 +364,13 @@ static int32_t partition_count_of(struct forwarder *fwd, struct fwd_source *sour
     return atomic_load(&route->partition_count);
 }
 
-/* Send a record of a source that can send. @return false if it must wait */
+/* Send a record of a source that can send, to one of `count` partitions.
+ * @return false if it must wait */
 static bool record_send(struct forwarder *fwd, struct fwd_source *source,
-                        const struct sti_record *record, int32_t epoch)
+                        const struct sti_record *record, int32_t epoch, int32_t count)
 {
     const struct fwd_mark mark = {record->offset, epoch};
     char origin[FWD_ORIGIN_SIZE];
-
-    int32_t count = partition_count_of(fwd, source);
-    if (count == 0) {
-        return false;
-    }
 
     const struct fwd_span *span =
         fwd_origin_span(&fwd->origins, source->origin, mark, source->first_end, count);
@@ -411,30 +422,27 @@ static bool source_prepare(struct forwarder *fwd, struct fwd_source *source, int
     return true;
 }
 
-/* An offset after a record that its log has reached. */
-static int64_t log_end_of(struct forwarder *fwd, const struct fwd_source *source, int64_t offset)
-{
-    struct sti_gateway_assignment assignment = {.struct_size = sizeof assignment};
-
-    fwd->gateway->describe_partition(source->partition, &assignment);
-    return MAX(assignment.committed + fwd->gateway->lag(source->partition), offset + 1);
-}
-
 /* @return false if the record must wait */
 static bool record_forward(struct forwarder *fwd, struct fwd_source *source,
                            struct sti_record record, int32_t epoch)
 {
     void *copies[2] = {NULL, NULL};
 
-    source->schemas.error.code = STI_OK;
     source->is_held = !source_prepare(fwd, source, record.offset);
-    if (!source->is_held && fwd_may_have_schema(&record)) {
+    int32_t count = can_send(fwd, source) ? partition_count_of(fwd, source) : 0;
+    if (count == 0) {
+        return false;
+    }
+
+    /* The producer has reached the centre by now, so the IDs are from that very centre. */
+    source->schemas.error.code = STI_OK;
+    if (fwd_may_have_schema(&record)) {
         const struct fwd_mark log_end = {log_end_of(fwd, source, record.offset), epoch};
         source->is_held =
             !fwd_schemas_translate(&fwd->schemas, &source->schemas, &record, log_end, copies);
     }
 
-    bool is_sent = can_send(fwd, source) && record_send(fwd, source, &record, epoch);
+    bool is_sent = !source->is_held && record_send(fwd, source, &record, epoch, count);
     free(copies[0]);
     free(copies[1]);
     return is_sent;
@@ -482,7 +490,8 @@ static void flight_settle(struct forwarder *fwd, struct fwd_source *source,
 bool fwd_source_skips(struct forwarder *fwd, struct fwd_flight *flight, struct fwd_refusal refusal)
 {
     struct fwd_source *source = flight->source;
-    if (source == NULL || source->trouble != FWD_SKIPPING || refusal.cause != FWD_CAUSE_RECORD) {
+    if (source == NULL || source->trouble != FWD_SKIPPING || refusal.cause != FWD_CAUSE_RECORD ||
+        flight->offset >= source->origin->spans.backlog_end) {
         return false;
     }
 
@@ -493,7 +502,7 @@ bool fwd_source_skips(struct forwarder *fwd, struct fwd_flight *flight, struct f
     sti_metric_add(fwd->metrics.skipped, 1);
     flight_settle(fwd, source, flight);
 
-    if (flight->offset + 1 >= source->first_end) {
+    if (flight->offset + 1 >= source->origin->spans.backlog_end) {
         trouble_set(fwd, source, FWD_FINE);
     }
     return true;
@@ -509,7 +518,7 @@ void fwd_source_acknowledged(struct forwarder *fwd, struct fwd_flight *flight)
     /* A commit right after a refused record means that an operator has skipped it. So if the centre
      * takes that record after all, the commit waits until the refusal is forgotten. */
     if (flight->offset + 1 == source->origin->spans.refused_end) {
-        fwd_origin_set_refused(&fwd->origins, source->origin, 0);
+        fwd_origin_set_refused(&fwd->origins, source->origin, 0, 0);
         source->owes_commit = source->flight_count == 1;
     }
     flight_settle(fwd, source, flight);

@@ -1,6 +1,7 @@
 /* spans.c -- see spans.h. The stored form is JSON:
  *
- *     {"topic_id": HEX, "refused_end": OFFSET, "spans": [[EPOCH, OFFSET, PARTITIONS, ID], ...]}
+ *     {"topic_id": HEX, "refused_end": OFFSET, "backlog_end": OFFSET,
+ *      "spans": [[EPOCH, OFFSET, PARTITIONS, ID], ...]}
  */
 #include "spans.h"
 
@@ -110,8 +111,9 @@ char *fwd_spans_format(const struct fwd_spans *spans)
                                                     span->partition_count, span->id));
     }
 
-    json_t *json = json_pack("{s:s,s:I,s:o}", "topic_id", spans->topic_id, "refused_end",
-                             (json_int_t)spans->refused_end, "spans", rows);
+    json_t *json = json_pack("{s:s,s:I,s:I,s:o}", "topic_id", spans->topic_id, "refused_end",
+                             (json_int_t)spans->refused_end, "backlog_end",
+                             (json_int_t)spans->backlog_end, "spans", rows);
     char *text = json_dumps(json, JSON_COMPACT);
     json_decref(json);
     return text;
@@ -129,7 +131,8 @@ void fwd_spans_parse(struct fwd_spans *spans, const void *text, size_t len)
 
     free(spans->items);
     *spans =
-        (struct fwd_spans){.refused_end = json_integer_value(json_object_get(json, "refused_end"))};
+        (struct fwd_spans){.refused_end = json_integer_value(json_object_get(json, "refused_end")),
+                           .backlog_end = json_integer_value(json_object_get(json, "backlog_end"))};
     if (id != NULL && is_hex(id, FWD_TOPIC_ID_LEN)) {
         memcpy(spans->topic_id, id, sizeof spans->topic_id);
     }

@@ -39,6 +39,7 @@ struct fwd_span {
 struct fwd_spans {
     char topic_id[FWD_TOPIC_ID_LEN + 1];
     int64_t refused_end; /* the offset after the record that the centre refuses; 0: none */
+    int64_t backlog_end; /* of the log at that refusal; no later record is skipped with it */
     uint32_t count;
     struct fwd_span *items; /* in the order of the log */
 };

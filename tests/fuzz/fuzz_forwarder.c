@@ -65,6 +65,9 @@ static void schemas_check(const uint8_t *data, size_t len)
             &(struct sti_record){.value = data + at, .value_len = (uint32_t)(end - at)});
     }
 
+    /* The centre has no schema with the ID 1. */
+    (void)json_object_set_new(schemas.centre, "1", json_pack("{s:[]}", "answer"));
+
     struct fwd_schema_use use = {.topic = "t", .target = "shop.t", .known_end.offset = 1};
     struct sti_record record = {.key = framed, .key_len = 5, .value = framed, .value_len = 5};
     void *copies[2] = {NULL, NULL};

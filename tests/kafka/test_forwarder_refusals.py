@@ -60,6 +60,18 @@ class StreamIt(ForwarderCase):
             [event for event in self.site.events("forwarder_stopped") if "refuses topic" in event["message"]]
         )
 
+    def test_a_skip_does_not_reach_records_that_come_later(self):
+        centre = self.open_centre()
+        mirrors.create(centre, "sales", 1, {"cleanup.policy": "compact"})
+        self.start(centre)
+
+        for offset in range(2):
+            produce(self.site.kafka, "sales", [{"value": b"no key"}])
+            pattern = f"offset {offset} of sales-0.*`streamit (.*)`"
+            self.cli(self.site, *shlex.split(self.wait_condition("forwarder_record_refused", pattern)[1]))
+            self.wait_forwarded()
+        self.assertEqual(self.site.events("forwarder_records_skipped"), [])
+
 
 class Kafka(StreamIt):
     def open_centre(self):

@@ -1,6 +1,8 @@
 #!/usr/bin/env tests/python
 """A forwarded record has the same schema at the centre as at its site, or it waits."""
 
+import os
+
 import certificates
 import harness
 import registry_case
@@ -16,7 +18,9 @@ UNRELATED = record("Order", total="string")
 class SchemaCase(ForwarderCase):
     def setUp(self):
         super().setUp()
-        self.start_centre(partitions=0, config=harness.with_plugins(self.folder, registry_case.instances()))
+        os.mkdir(self.path("etc"))
+        self.centre_config = harness.with_plugins(self.path("etc"), registry_case.instances())
+        self.start_centre(partitions=0, config=self.centre_config)
         self.create(self.centre, "shop.sales", 1)
         self.url = "http://" + self.centre._address("registry_http")
         self.at_centre = self.enterContext(Api(self.centre))
@@ -48,7 +52,7 @@ class Schemas(SchemaCase):
         self.site.wait_log("forwarder_stopped")
 
         self.reload(registry=self.url)
-        self.wait_condition("forwarder_schema_waits", "subject shop.sales-value at the centre: HTTP 409")
+        self.wait_condition("forwarder_schema_waits", "subject shop.sales-value at the centre: HTTP 409.*Order")
         self.at_centre.ok("PUT", "/config/shop.sales-value", {"compatibility": "NONE"})
         self.wait_forwarded()
         self.wait_healthy()
@@ -60,6 +64,47 @@ class Schemas(SchemaCase):
             [(each.key, each.value) for each in self.read_centre("shop.sales")],
             [tuple(plain.values()), (framed(key["id"]), framed(value["id"]))],
         )
+
+    def test_an_id_that_only_the_centre_knows_waits(self):
+        """A producer may remember it from the site's last disk."""
+        its_id = self.at_centre.register("orders-value", UNRELATED)
+        self.start_site(partitions=1, registry=self.url)
+        plain = [{"key": framed(its_id), "value": framed(number)} for number in (0, 77, 1 << 30)]
+        produce(self.site.kafka, "sales", [*plain, {"value": framed(its_id)}])
+
+        self.wait_condition("forwarder_schema_waits", f"ID {its_id} is not in this site's registry")
+        self.wait_acknowledged(3)
+        self.assertEqual([{"key": each.key, "value": each.value} for each in self.read_centre("shop.sales")], plain)
+
+    def test_a_key_whose_schema_was_deleted_waits(self):
+        self.start_site(partitions=1, registry=self.url)
+        self.create(self.site, "_schemas", 1)
+        produce(self.site.kafka, "_schemas", [{"key": b"{}", "value": b'{"deletedId": 5}'}])
+        produce(self.site.kafka, "sales", [{"key": framed(5), "value": b"text"}])
+        self.wait_condition("forwarder_schema_waits", "ID 5 was deleted permanently")
+
+    def test_a_centre_that_has_lost_its_schemas_gets_them_again(self):
+        port = harness.reserve_port()
+        registry, empty = (
+            self.node(name, [f"plugins.registry_http.port={port}"], config=self.centre_config)
+            for name in ("old", "new")
+        )
+        registry.start()
+        self.start_site(partitions=1, registry="http://" + registry._address("registry_http"))
+        with Api(self.site) as api:
+            value = framed(api.register("sales-value", ROOM))
+        produce(self.site.kafka, "sales", [{"value": value}])
+        self.wait_acknowledged(1)
+
+        registry.stop()
+        self.centre.stop()
+        with Api(empty.start()) as api:
+            api.register("orders-value", UNRELATED)
+            self.centre.start()
+            produce(self.site.kafka, "sales", [{"value": value}])
+            self.wait_acknowledged(2)
+            its_id = api.get("/subjects/shop.sales-value/versions/latest")["id"]
+        self.assertEqual(self.read_centre("shop.sales")[-1].value, framed(its_id))
 
     def test_ids_that_the_centre_shares_stay(self):
         self.start_site(partitions=1, registry="same")
