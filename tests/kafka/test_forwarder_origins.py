@@ -81,6 +81,29 @@ class Origins(ForwarderCase):
         self.assertEqual(self.site.metric("streamit_forwarder_skipped_records_total"), 1)
         self.site.wait_log("forwarder_loop")
 
+    def test_reloads_are_no_fault_of_the_group(self):
+        self.start_centre()
+        self.start_site(partitions=1)
+        for i in range(5):
+            self.configure(bytes_per_s=1000000 + i)
+            self.cli(self.site, "reload")
+            produce(self.site.kafka, "sales", numbered(i, i + 1))
+            self.wait_forwarded()
+        self.assertNotIn("causes", self.cli(self.site, "group", "describe", GROUP, "--json").json)
+
+    def test_a_site_is_not_its_own_centre(self):
+        self.start_centre()
+        self.start_site(partitions=1)
+        self.configure(to=self.site.kafka)
+        self.cli(self.site, "reload")
+        produce(self.site.kafka, "sales", numbered(0, 3))
+        self.wait_condition("forwarder_topic_refused", "own cluster")
+
+        self.configure()
+        self.cli(self.site, "reload")
+        self.wait_forwarded()
+        self.assert_taken_once(3)
+
 
 if __name__ == "__main__":
     harness.main()

@@ -486,7 +486,9 @@ void group_track_rebalance(struct group_shard *shard, struct consumer_group *gro
     if (group->classic != NULL ? group->classic->generation != group->churn.generation
                                : starts || group->member_count != group->churn.members) {
         group->churn.generation = group->classic != NULL ? group->classic->generation : 0;
-        group_churn_note(&group->churn, group->member_count, now_us);
+        if (!group_is_of_plugin(group->name)) { /* its members come back with each reload */
+            group_churn_note(&group->churn, group->member_count, now_us);
+        }
     }
 
     if (starts) {
