@@ -801,7 +801,7 @@ static const struct cli_option describe_options[] = {
     {0},
 };
 const struct cli_command cli_schema_describe = {
-    "schema describe", "show a version of a subject, with its GUID and settings",
+    "schema describe", "show a version of a subject, its GUID and settings",
     "Example:\n"
     "  streamit schema describe orders-value --version 1\n",
     run, describe_options};
