@@ -287,6 +287,12 @@ static void finish(struct records *work, int rc)
 {
     struct console_query *q = work->query;
 
+    /* What was decoded is paid for. The next step meets the registry or the quota again. */
+    bool is_passing = rc == STI_E_UNAVAILABLE || rc == STI_E_THROTTLED;
+    if (is_passing && work->decode.struct_size > 0 && work->next > work->from) {
+        rc = STI_OK;
+    }
+
     q->status = rc;
     q->err = work->err;
     q->work = rc != STI_OK ? NULL : console_dump(result_of(work));
