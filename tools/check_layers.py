@@ -101,7 +101,7 @@ FOLDER_ORDER = {
         "http2",
         "peer",
         "metadata_log",
-        "console",
+       
         "objects",
         "https",
     ],
@@ -140,6 +140,7 @@ EXCEPTIONS = {
     "bench/storage.c": {"tests"},  # it measures an engine alone, on the host of the tests
     "lib/serde/avro/internal.h": {"plugins/*"},  # it shares the parser of the schema registry
     "programs/mirror/source.c": {"plugins/*"},  # it reads librdkafka's properties as the forwarder does
+    "tests/fuzz/fuzz_console.c": {"plugins/*"},  # it calls the queries without HTTP
     "tests/fuzz/fuzz_properties.c": {"plugins/*"},  # it calls the parser of a line directly
     "tests/fuzz/fuzz_http_listener.c": {"plugins/*"},  # it calls the checks of origin and host directly
     "tests/fuzz/fuzz_http_records.c": {"plugins/*"},  # it also calls the JSON scanner directly
