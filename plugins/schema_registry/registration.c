@@ -363,6 +363,13 @@ static enum sr_step version_add(struct sr_request *request)
                          (long long)next, request->version);
     }
 
+    int64_t named = request->schema->metadata_version;
+    if (named != 0 && named != next) {
+        return sr_reject(request, SR_INVALID_SCHEMA,
+                         "confluent:version: the next one is %lld, not %lld", (long long)next,
+                         (long long)named);
+    }
+
     if (sr_topic_has_lost_ids(request->registry)) {
         return sr_reject(request, SR_NOT_PERMITTED,
                          SR_LOST_IDS ". An operator must choose an id above all that records use, "

@@ -129,6 +129,12 @@ class Metadata(SchemaIdentityCase):
         self.assertNotIn("metadata", self.post("s", record(), metadata={}))
         self.assertEqual(api.code("POST", "/subjects/new/versions", only), 40401)
 
+        def numbered(number):
+            return {"schema": V1, "metadata": {"properties": {"confluent:version": str(number)}}}
+
+        self.assertEqual([api.code("POST", "/subjects/n/versions", numbered(n)) for n in (2, 8)], [42201] * 2)
+        self.assertEqual([api.ok("POST", "/subjects/n/versions", numbered(1))["version"] for _ in "12"], [1, 1])
+
         for api in api, None:
             api = api or self.restart()
             ids = [self.post("s", V1, metadata=one)["id"] for one in ({}, owner, stored, None)]
