@@ -137,22 +137,7 @@ bool number_to_int64(const struct number *number, int64_t *out)
     return fits;
 }
 
-/* True if an integer is exactly this value, or is how a program would print the value. */
-static bool is_same_integer(const struct number *number, double value, bool is_float)
-{
-    char text[DBL_MAX_10_EXP + 8];
-    struct number other;
-
-    (void)number_parse(text, (size_t)snprintf(text, sizeof text, "%.0f", value), &other);
-    if (number_compare(number, &other) == 0) {
-        return true;
-    }
-
-    (void)number_parse(text, number_write_real(text, value, is_float), &other);
-    return number_compare(number, &other) == 0;
-}
-
-bool number_to_real(const struct number *number, bool is_float, double *out)
+bool number_to_nearest(const struct number *number, bool is_float, double *out)
 {
     /* One operation on two exact operands is rounded correctly. A double has so many more bits than
      * a float that the second rounding does no harm. */
@@ -175,11 +160,56 @@ bool number_to_real(const struct number *number, bool is_float, double *out)
         }
     }
 
-    if (isinf(*out) || (*out == 0 && number->count > 0)) {
+    return !isinf(*out) && (*out != 0 || number->count == 0);
+}
+
+/* True if a number is a value, rounded to its own count of digits. */
+static bool has_digits_of(const struct number *number, double value)
+{
+    char text[DBL_MAX_10_EXP + 16];
+    struct number other;
+
+    int len = snprintf(text, sizeof text, "%.*e", (int)number->count - 1, value);
+    return number_parse(text, (size_t)len, &other) && number_compare(number, &other) == 0;
+}
+
+/* True if a whole number is exactly its nearest value, or is how a program prints that. */
+static bool is_same_integer(const struct number *number, double value, bool is_float)
+{
+    char text[DBL_MAX_10_EXP + 8];
+    struct number other;
+
+    (void)number_parse(text, (size_t)snprintf(text, sizeof text, "%.0f", value), &other);
+    if (number_compare(number, &other) == 0) {
+        return true;
+    }
+
+    /* Beside a power of two, Python and JavaScript may need one digit less than %g. */
+    (void)number_parse(text, number_write_real(text, value, is_float), &other);
+    if (number->count < other.count || number_compare(number, &other) == 0) {
+        return true;
+    }
+
+    /* C and Java print more digits than are needed. */
+    bool has_exponent = memchr(number->text, 'e', number->len) != NULL ||
+                        memchr(number->text, 'E', number->len) != NULL;
+    if (!has_exponent || number->count > DBL_DECIMAL_DIG) {
         return false;
     }
-    return !number->is_plain || exponent + (int64_t)number->count <= (int64_t)count_max ||
-           is_same_integer(number, *out, is_float);
+
+    /* Python and JavaScript have no float. From 1e16 on, their doubles are no counts. */
+    double wide;
+    bool is_measure = is_float && fabs(value) >= 1e16 && number_to_real(number, false, &wide);
+    return is_measure || has_digits_of(number, value);
+}
+
+bool number_to_real(const struct number *number, bool is_float, double *out)
+{
+    int64_t size = number->exponent + (int64_t)number->count;
+
+    return number_to_nearest(number, is_float, out) &&
+           (number->exponent < 0 || size <= (is_float ? 7 : 15) ||
+            is_same_integer(number, *out, is_float));
 }
 
 /* ---- writing --------------------------------------------------------------------------------- */
@@ -323,7 +353,8 @@ size_t number_write_real(char out[NUMBER_TEXT_MAX], double value, bool is_float)
     }
 
     size_t len = usual_real_write(out, value, is_float);
-    for (int digits = is_float ? FLT_DIG : DBL_DIG; len == 0; digits++) {
+    bool is_subnormal = fabs(value) < (is_float ? (double)FLT_MIN : DBL_MIN); /* has fewer bits */
+    for (int digits = is_subnormal ? 1 : is_float ? FLT_DIG : DBL_DIG; len == 0; digits++) {
         char text[DBL_MAX_10_EXP + 32];
         (void)snprintf(text, sizeof text, "%.*g", digits, value);
 

@@ -40,8 +40,10 @@ int number_compare(const struct number *a, const struct number *b);
  * @return false if it has a fraction, or is out of range */
 bool number_to_int64(const struct number *number, int64_t *out);
 bool number_to_uint64(const struct number *number, uint64_t *out);
-/* Convert to the nearest float or double, as these types do with every fraction.
- * @return false if that is infinite, is zero for another number, or changes a plain integer */
+/* Convert to the nearest float or double.
+ * @return false if that is infinite, or is zero for another number */
+bool number_to_nearest(const struct number *number, bool is_float, double *out);
+/* The same, but it also refuses to round a whole number, unless programs print the result so. */
 bool number_to_real(const struct number *number, bool is_float, double *out);
 
 /* Each writes no terminating zero. @return the number of bytes */

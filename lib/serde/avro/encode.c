@@ -138,8 +138,7 @@ static bool real_encode(struct encoding *enc, bool is_float, const struct jnode 
 
     /* A default means the nearest value, as it does in Avro's libraries. They allow quotes. */
     union real_bits real;
-    number.is_plain = false;
-    if (!number_to_real(&number, is_float, &real.real64)) {
+    if (!number_to_nearest(&number, is_float, &real.real64)) {
         return false;
     }
     if (is_float) {

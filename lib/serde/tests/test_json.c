@@ -194,7 +194,20 @@ static void test_no_number_is_rounded_to_fit(void **state)
                 {"2.5", "--fd"},
                 {"-1", "i-fd"},
                 {"16777217", "iu-d"},
+                {"16777217.0", "iu-d"},
+                {"1.6777217E7", "iu-d"},
+                {"16777217.5", "--fd"},
                 {"9007199254740993", "iu--"},
+                {"9007199254740993.0", "iu--"},
+                {"9007199254740993e0", "iu--"},
+                {"1.234567890123456789e18", "iu--"},
+                {"1.0E10", "iufd"},
+                {"1e22", "--fd"},
+                {"1.23456794E9", "iufd"},           /* as Java prints a float */
+                {"123456790528.0", "iufd"},         /* as Python prints a float */
+                {"6.02214076e+23", "--fd"},         /* as Python prints a double */
+                {"6.189700196426902e+26", "--fd"},  /* 2^89, with the last digit rounded up */
+                {"9.9999999999999992e+22", "--fd"}, /* as C prints 1e23 */
                 {"-9223372036854775808", "i-fd"},
                 {"9223372036854775808", "-ufd"},
                 {"18446744073709551615", "-u--"},
@@ -241,7 +254,16 @@ static void real_check(double value, bool is_float)
 
 static void test_numbers_are_written_as_by_printf(void **state)
 {
+    char tiny[NUMBER_TEXT_MAX + 1];
+
     (void)state;
+    tiny[number_write_real(tiny, DBL_TRUE_MIN, false)] = '\0';
+    assert_string_equal(tiny, "5e-324");
+    for (int exponent = 0; exponent < DBL_MAX_EXP; exponent++) {
+        real_check(ldexp(1, exponent), false);
+        real_check(ldexp(1, exponent % FLT_MAX_EXP), true);
+    }
+
     for (int round = 0; round < 30000; round++) {
         char expected[NUMBER_TEXT_MAX], text[NUMBER_TEXT_MAX + 1];
         int64_t whole = round == 0 ? INT64_MIN : (int64_t)random_next() >> random_next() % 64;
