@@ -154,10 +154,13 @@ bool calendar_parse(const char *text, size_t len, enum calendar_form form, int64
     *seconds = form != CALENDAR_TIME ? date_read(&in) : 0;
     *nanos = 0;
     if (form != CALENDAR_DATE) {
-        *seconds += 3600LL * pair_read(&in, form != CALENDAR_TIME ? 'T' : 0, 23);
+        in.failed |= form != CALENDAR_TIME && !skip(&in, 'T') && !skip(&in, ' ');
+        *seconds += 3600LL * pair_read(&in, 0, 23);
         *seconds += 60LL * pair_read(&in, ':', 59);
-        *seconds += pair_read(&in, ':', 59);
-        *nanos = skip(&in, '.') ? fraction_read(&in) : 0;
+        if (skip(&in, ':')) {
+            *seconds += pair_read(&in, 0, 59);
+            *nanos = skip(&in, '.') ? fraction_read(&in) : 0;
+        }
     }
     if (form == CALENDAR_UTC) {
         *seconds -= zone_read(&in);

@@ -21,7 +21,8 @@ enum calendar_form {
  * @return the number of bytes; 0 if the value is out of range */
 size_t calendar_print(char out[CALENDAR_SIZE], int64_t seconds, enum calendar_form form);
 
-/* Parse a text into seconds since 1970, and the nanoseconds after them.
+/* Parse a text into seconds since 1970, and the nanoseconds after them. A space may stand for the
+ * T, and the seconds may be left out.
  * @return false if it has another form, or is more exact than a nanosecond */
 bool calendar_parse(const char *text, size_t len, enum calendar_form form, int64_t *seconds,
                     int32_t *nanos);

@@ -84,12 +84,16 @@ void expression_free(struct expression *tree);
 
 /* ---- expression_match.c */
 
+/* The JSON of these has more than one way to name a field. */
+enum expression_format { EXPRESSION_PLAIN, EXPRESSION_AVRO, EXPRESSION_PROTOBUF };
+
 /* A key or value. */
 struct expression_part {
     /* Set by `load`. The bytes are borrowed until the match returns. */
     const uint8_t *data; /* NULL: null */
     size_t len;
     bool is_decoded; /* `data` is the JSON that a schema, or --key-as integer, has made */
+    enum expression_format format;
 
     /* Results, for warnings. */
     bool has_missed;  /* a condition has found nothing in its bytes */

@@ -98,8 +98,8 @@ static bool bytes_are_in_order(struct expression *node, const void *data, size_t
     return order_matches(node, order);
 }
 
-/* True for the same decimal or time in another spelling. A text such as 007 or 12e4 is more likely
- * to be an id than a number, and a month is not its first day. */
+/* True for the same decimal or time in another spelling, and for a time within a day or month. A
+ * text such as 007 or 12e4 is more likely to be an id than a number. */
 static bool bytes_mean_the_same(const struct expression *node, const char *data, size_t len)
 {
     struct number number;
@@ -115,6 +115,10 @@ static bool bytes_mean_the_same(const struct expression *node, const char *data,
         return false;
     }
     struct instant time = instant_parse(data, len);
+    int64_t after = time.seconds - node->time.seconds;
+    if (node->time.period > 0 && instant_is_comparable(&time, &node->time)) {
+        return after >= 0 && after < node->time.period && time.period <= node->time.period;
+    }
     return time.kind == node->time.kind && instant_compare(&time, &node->time) == 0;
 }
 
@@ -187,15 +191,54 @@ static const char *path_after(const char *path, size_t len)
     return path[len] == '.' ? path + len + 1 : path + len;
 }
 
+/* Find a member. Protobuf shows the field `order_id` as `orderId`, and takes both names. */
+static const struct jnode *member_find(enum expression_format format, const struct jnode *object,
+                                       const char *name, size_t len)
+{
+    const struct jnode *found = jnode_getn(object, name, len);
+    char camel[256];
+    size_t camel_len = 0;
+
+    if (found != NULL || format != EXPRESSION_PROTOBUF || len > sizeof camel) {
+        return found;
+    }
+    for (size_t i = 0; i < len; i++) {
+        bool is_raised = i > 0 && name[i - 1] == '_' && name[i] >= 'a' && name[i] <= 'z';
+        if (name[i] != '_') {
+            camel[camel_len++] = (char)(is_raised ? name[i] - 'a' + 'A' : name[i]);
+        }
+    }
+    return camel_len > 0 && camel_len < len ? jnode_getn(object, camel, camel_len) : NULL;
+}
+
+/* Avro shows a union of several types as {"int":5}. @return its value, if its type is primitive */
+static const struct jnode *branch_of(const struct jnode *json)
+{
+    static const char *const names[] = {"int",    "long",    "float", "double",
+                                        "string", "boolean", "bytes"};
+
+    if (json->kind != JNODE_OBJECT || json->count != 1) {
+        return NULL;
+    }
+    for (size_t i = 0; i < sizeof names / sizeof *names; i++) {
+        if (equals(json[1].text, json[1].len, names[i])) {
+            return json + 2;
+        }
+    }
+    return NULL;
+}
+
 /* True if any field at `path` below `json` matches. The JSON parser has limited the depth. */
-static bool path_matches(struct expression *node, const struct jnode *json, const char *path)
+static bool path_matches(struct expression *node, enum expression_format format,
+                         const struct jnode *json, const char *path)
 {
     if (json == NULL) {
         return false;
     }
     if (*path == '\0') {
         note(&node->saw_field);
-        if (field_matches(node, json)) {
+        const struct jnode *branch = format == EXPRESSION_AVRO ? branch_of(json) : NULL;
+        if (field_matches(node, json) || (branch != NULL && field_matches(node, branch))) {
             return true;
         }
     }
@@ -203,14 +246,15 @@ static bool path_matches(struct expression *node, const struct jnode *json, cons
     if (json->kind == JNODE_ARRAY) {
         const char *rest = path_after(path, strspn(path, "0123456789"));
         if (rest != NULL) {
-            return path_matches(node, item_at(json, strtoul(path, NULL, 10)), rest);
+            return path_matches(node, format, item_at(json, strtoul(path, NULL, 10)), rest);
         }
 
         /* The text of an array includes that of the arrays in it. Searching them again would take
          * quadratic time. */
         bool is_searched = *path == '\0' && node->kind == EXPRESSION_CONTAINS;
         JNODE_EACH_ITEM (item, json) {
-            if (!(is_searched && item->kind == JNODE_ARRAY) && path_matches(node, item, path)) {
+            if (!(is_searched && item->kind == JNODE_ARRAY) &&
+                path_matches(node, format, item, path)) {
                 return true;
             }
         }
@@ -220,7 +264,8 @@ static bool path_matches(struct expression *node, const struct jnode *json, cons
     /* A name may contain dots, as "http.status" does. So try each dot as its end. */
     for (size_t len = strlen(path); len > 0; len--) {
         const char *rest = path_after(path, len);
-        if (rest != NULL && path_matches(node, jnode_getn(json, path, len), rest)) {
+        if (rest != NULL &&
+            path_matches(node, format, member_find(format, json, path, len), rest)) {
             return true;
         }
     }
@@ -300,7 +345,7 @@ static bool json_matches(struct expression *node, struct expression_part *part)
         return false;
     }
     note(&node->saw_json);
-    return path_matches(node, part->json, node->path);
+    return path_matches(node, part->format, part->json, node->path);
 }
 
 static bool comparison_matches(struct expression *node, struct expression_input *input)

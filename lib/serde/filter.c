@@ -36,7 +36,9 @@ void serde_filter_review(const struct expression *filter,
                            node->path);
             visit(arg, warning);
         } else if (node->saw_field && expression_is_ordering(node) && !node->saw_order) {
-            const char *type = node->time.kind != INSTANT_NONE ? "a time in ISO 8601" : "a text";
+            const char *type = node->time.kind == INSTANT_DURATION ? "a duration"
+                               : node->time.kind != INSTANT_NONE   ? "a time in ISO 8601"
+                                                                   : "a text";
             (void)snprintf(warning, sizeof warning,
                            "no record that was compared has %s in %s%s%.200s",
                            node->is_number ? "a number" : type, subject,

@@ -46,10 +46,12 @@ static void date_read(struct scan *scan, struct instant *out)
     scan->has_failed = scan->has_failed || !sign_pass(scan, "-");
     int64_t month = digits_read(scan, 2, 1, 12), day = 1;
     bool is_leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
+    int64_t day_max = before[month] - before[month - 1] + (is_leap && month == 2);
 
     out->kind = sign_pass(scan, "-") ? INSTANT_DATE : INSTANT_MONTH;
+    out->period = (out->kind == INSTANT_DATE ? 1 : day_max) * 86400;
     if (out->kind == INSTANT_DATE) {
-        day = digits_read(scan, 2, 1, before[month] - before[month - 1] + (is_leap && month == 2));
+        day = digits_read(scan, 2, 1, day_max);
     }
 
     int64_t days = year * 365 + (year + 3) / 4 - (year + 99) / 100 + (year + 399) / 400;
@@ -57,8 +59,21 @@ static void date_read(struct scan *scan, struct instant *out)
     out->seconds = (days - DAYS_BEFORE_1970) * 86400;
 }
 
+static void fraction_read(struct scan *scan, struct instant *out)
+{
+    if (!sign_pass(scan, ".,")) {
+        return;
+    }
+
+    scan->has_failed = scan->has_failed || !is_at_digit(scan);
+    for (int64_t unit = INT64_C(100000000000000000); unit > 0 && is_at_digit(scan); unit /= 10) {
+        out->attoseconds += unit * (*scan->at++ - '0');
+    }
+}
+
 static void clock_read(struct scan *scan, struct instant *out)
 {
+    out->period = 0;
     out->seconds += digits_read(scan, 2, 0, 23) * 3600;
     if (!sign_pass(scan, ":")) {
         return;
@@ -68,14 +83,23 @@ static void clock_read(struct scan *scan, struct instant *out)
         return;
     }
     out->seconds += digits_read(scan, 2, 0, 60);
-    if (!sign_pass(scan, ".,")) {
-        return;
-    }
+    fraction_read(scan, out);
+}
 
-    scan->has_failed = scan->has_failed || !is_at_digit(scan);
-    for (int64_t unit = INT64_C(100000000000000000); unit > 0 && is_at_digit(scan); unit /= 10) {
-        out->attoseconds += unit * (*scan->at++ - '0');
+static struct instant duration_parse(struct scan *scan)
+{
+    struct instant out = {.kind = INSTANT_DURATION};
+    int64_t sign = sign_pass(scan, "-") ? -1 : 1;
+
+    scan->has_failed = !is_at_digit(scan);
+    for (int count = 0; count < 18 && is_at_digit(scan); count++) {
+        out.seconds = out.seconds * 10 + (*scan->at++ - '0');
     }
+    fraction_read(scan, &out);
+
+    out.seconds *= sign;
+    out.attoseconds *= sign;
+    return !scan->has_failed && scan->at == scan->end - 1 ? out : (struct instant){0};
 }
 
 /* Read Z, UTC, +01, +0100 or +01:00, perhaps after a space. */
@@ -98,11 +122,17 @@ static void zone_read(struct scan *scan, struct instant *out)
 struct instant instant_parse(const void *text, size_t len)
 {
     struct instant out = {.kind = INSTANT_CLOCK};
-    if (len < strlen("10:00")) {
+    if (len < strlen("1s")) {
         return (struct instant){0};
     }
 
     struct scan scan = {.at = text, .end = (const char *)text + len};
+    if (scan.end[-1] == 's') {
+        return duration_parse(&scan);
+    }
+    if (len < strlen("10:00")) {
+        return (struct instant){0};
+    }
     if (scan.at[2] != ':') {
         date_read(&scan, &out);
     }

@@ -46,14 +46,16 @@ static bool integer_decode(struct serde_part *part)
 }
 
 /* Make `part->schema` that of `part->id`. @return false if there is none */
-static bool schema_find(struct serde_reader *reader, struct serde_part *part)
+static bool schema_find(struct serde_reader *reader, struct serde_part *part, bool is_in_header)
 {
     if (part->schema != NULL && serde_id_compare(&part->id, &part->schema_id) == 0) {
         return true;
     }
 
     struct serde_schema *schema = NULL;
-    part->err.code = reader->find(reader->arg, &part->id, &schema, &part->err);
+    bool is_guess = part->id.has_guid && !is_in_header && reader->guess != NULL;
+    part->err.code =
+        (is_guess ? reader->guess : reader->find)(reader->arg, &part->id, &schema, &part->err);
     if (part->err.code != STI_OK || schema == NULL) {
         return false;
     }
@@ -84,7 +86,7 @@ static bool schema_decode(struct serde_reader *reader, enum expression_subject w
 
     part->has_id = true;
     part->id = framed.id;
-    if (!schema_find(reader, part)) {
+    if (!schema_find(reader, part, framed.is_in_header)) {
         return false;
     }
 
@@ -168,6 +170,10 @@ static void part_load(void *reader, enum expression_subject subject, struct expr
     out->data = part->data;
     out->len = part->len;
     out->is_decoded = part->is_json;
+    out->format = part->format == NULL                ? EXPRESSION_PLAIN
+                  : part->schema->is_protobuf         ? EXPRESSION_PROTOBUF
+                  : strcmp(part->format, "AVRO") == 0 ? EXPRESSION_AVRO
+                                                      : EXPRESSION_PLAIN;
 }
 
 /* Say why the filter could not read a part, if so. */

@@ -155,6 +155,10 @@ struct serde_reader {
      * @return STI_OK, or an error for serde_part.err */
     int (*find)(void *arg, const struct sti_schema_id *id, struct serde_schema **out,
                 struct sti_err *err);
+    /* Unless it is NULL, this takes the place of `find` for a GUID before the payload. Any binary
+     * data that begins with the byte 1 seems to have one, and another one in each record. */
+    int (*guess)(void *arg, const struct sti_schema_id *id, struct serde_schema **out,
+                 struct sti_err *err);
     void *arg;
     enum serde_as as[SERDE_PARTS];
     bool expects_schema; /* a value without a schema id is an error */

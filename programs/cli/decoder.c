@@ -244,24 +244,29 @@ void cli_decoder_close(struct cli_decoder *decoder)
 
 /* ---- decoding ---- */
 
-int cli_decoder_find(const struct cli_decoder *decoder, const struct sti_schema_id *id,
-                     struct serde_schema **out, struct sti_err *err)
+static int registry_ask(const struct cli_decoder *decoder, const struct sti_schema_id *id,
+                        bool is_guess, struct serde_schema **out, struct sti_err *err)
 {
     const struct registry_module *module;
     struct registry *registry;
 
     *out = NULL;
     int rc = cli_decoder_registry(decoder, &module, &registry, err);
-    return rc == STI_OK ? module->find(registry, id, out, err) : rc;
+    return rc == STI_OK ? module->find(registry, id, is_guess, out, err) : rc;
+}
+
+int cli_decoder_find(const struct cli_decoder *decoder, const struct sti_schema_id *id,
+                     struct serde_schema **out, struct sti_err *err)
+{
+    return registry_ask(decoder, id, false, out, err);
 }
 
 /* With the cluster's own registry, nobody has asked for decoding, and binary data may only look as
  * if it had a schema id. So a missing registry or id is no failure, and trouble with the registry is
  * reported only once. */
-static int schema_find(void *arg, const struct sti_schema_id *id, struct serde_schema **out,
-                       struct sti_err *err)
+static int schema_get(const struct cli_decoder *decoder, const struct sti_schema_id *id,
+                      bool is_guess, struct serde_schema **out, struct sti_err *err)
 {
-    const struct cli_decoder *decoder = arg;
     struct own_registry *own = decoder->own;
 
     *out = NULL;
@@ -269,7 +274,7 @@ static int schema_find(void *arg, const struct sti_schema_id *id, struct serde_s
         return STI_OK;
     }
 
-    int rc = cli_decoder_find(decoder, id, out, err);
+    int rc = registry_ask(decoder, id, is_guess, out, err);
     if (rc == STI_OK || rc == STI_E_INVALID_ARGUMENT || own == NULL) {
         return rc;
     }
@@ -281,11 +286,24 @@ static int schema_find(void *arg, const struct sti_schema_id *id, struct serde_s
     return STI_OK;
 }
 
+static int schema_find(void *arg, const struct sti_schema_id *id, struct serde_schema **out,
+                       struct sti_err *err)
+{
+    return schema_get(arg, id, false, out, err);
+}
+
+static int schema_guess(void *arg, const struct sti_schema_id *id, struct serde_schema **out,
+                        struct sti_err *err)
+{
+    return schema_get(arg, id, true, out, err);
+}
+
 struct serde_reader cli_decoder_reader(struct cli_decoder *decoder)
 {
     /* A profile is for all topics, also for those without a schema. */
     return (struct serde_reader){
         .find = decoder->registry != NULL || decoder->own != NULL ? schema_find : NULL,
+        .guess = decoder->own != NULL ? schema_guess : NULL,
         .arg = decoder,
         .as = {decoder->key_as, decoder->value_as},
         .expects_schema = decoder->registry != NULL && !decoder->from_profile};

@@ -35,6 +35,11 @@ void cli_filter_free(struct cli_filter *filter)
     }
 }
 
+static enum expression_subject subject_of(const struct serde_miss *miss)
+{
+    return miss->part == expression_subject_names[SUBJECT_KEY] ? SUBJECT_KEY : SUBJECT_VALUE;
+}
+
 bool cli_filter_matches(struct cli_filter *filter, struct serde_reader *reader,
                         const struct sti_records *from)
 {
@@ -42,12 +47,15 @@ bool cli_filter_matches(struct cli_filter *filter, struct serde_reader *reader,
     bool matches = serde_reader_matches(reader, filter->trees, &miss);
 
     if (miss.part != NULL && atomic_fetch_add(&filter->unread[miss.is_undecoded], 1) == 0) {
+        struct serde_framed framed;
+        bool needs_schema =
+            !miss.has_error && serde_id_find(reader->record, subject_of(&miss), &framed);
         cli_line(
             stderr,
             "warning: --filter cannot read the %s at offset %lld of %s-%d, and perhaps others: "
             "%s%s",
             miss.part, (long long)reader->record->offset, from->topic, from->partition, miss.reason,
-            miss.has_error ? "" : "; Avro and Protobuf need their schema: see --schema-registry");
+            needs_schema ? "; Avro and Protobuf need their schema: see --schema-registry" : "");
     }
     return matches;
 }

@@ -226,6 +226,38 @@ class Records(harness.TestCase):
         self.assert_refused(schema_id, '{"size": "HUGE"}', "does not fit the type Size (SMALL, LARGE)")
         self.assert_refused(schema_id, '{"other": "x", "own_name": "y"}', "only one of")
 
+    def test_times_and_unknown_types(self):
+        imports = 'import "google/protobuf/timestamp.proto"; import "google/protobuf/any.proto";'
+        schema_id = self.register(
+            f"{P3} {imports} message M {{ google.protobuf.Timestamp at = 1; google.protobuf.Any any = 2; }}"
+        )
+        self.assert_encoded(schema_id, [('{"at": "1970-01-01 00:01Z"}', sized(1, b"\x08\x3c"))])
+        self.assert_refused(schema_id, '{"at": "1970-01-01T00:01:00"}', "such as 2026-12-18T10:00:00Z")
+        self.assert_refused(schema_id, '{"any": {"@type": "x/a.B", "q": 1}}', 'does not have the type "x/a.B"')
+
+    def test_a_filter_takes_the_names_of_the_schema(self):
+        schema_id = self.register(f"{P3} message M {{ string order_id = 1; map<string, M> by_name = 2; }}")
+        self.produce(
+            [{"value_schema_id": schema_id, "value": {"order_id": "a", "by_name": {"x_y": {"order_id": "b"}}}}]
+        )
+        self.produce([{"value": '{"orderId": "a"}'}, {"value": '{"n": NaN}'}])
+
+        done = self.cli(self.host, "consume", "t", "-e", "-f", "%o", "--filter", "order_id = a")
+        self.assertEqual(done.out.split(), ["0"])
+        self.assertIn("it is not JSON\n", done.err)
+        done = self.cli(self.host, "consume", "t", "-e", "-f", "%o", "--filter", "by_name.x_y.order_id != b")
+        self.assertEqual(done.out.split(), ["1", "2"])
+
+    def test_binary_values_that_look_like_guids_are_not_all_looked_up(self):
+        schema_id = self.register(f"{P3} message M {{ int32 n = 1; }}")
+        guid = self.api.get(f"/schemas/ids/{schema_id}")["guid"]
+        self.produce([{"value": f"\1{number:<40}"} for number in range(150)])
+        self.produce([{"value_schema_guid": guid, "value": {"n": 7}}])
+
+        done = self.cli(self.host, "consume", "t", "-e")
+        self.assertTrue(done.out.endswith('{"n":7}\n'))
+        self.assertEqual(done.err.count("100 GUIDs in a row"), 1)
+
     def test_the_last_entry_of_a_key_counts(self):
         schema_id = self.register(f"{P3} message M {{ map<string, int32> a = 1; map<int32, bool> b = 2; }}")
         by_name = b"".join(sized(1, sized(1, b"%d" % (i % 2)) + bytes([16, i])) for i in range(40))

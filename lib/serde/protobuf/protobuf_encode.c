@@ -600,6 +600,13 @@ static int any_encode(struct encoder *enc, const struct proto_type *any, const s
     const struct jnode *url = jnode_get(object, "@type");
     const struct proto_type *type =
         jnode_is(url, JNODE_STRING) ? proto_type_of_url(enc->schema, url->text, url->len) : NULL;
+    if (type == NULL && jnode_is(url, JNODE_STRING) &&
+        object->count > 1 + (jnode_get(object, "value") != NULL)) {
+        return encoding_refuse(
+            &enc->path,
+            "the schema does not have the type \"%.*s\", so its \"value\" must be in Base64",
+            (int)MIN(url->len, 80), url->text);
+    }
     if (type == NULL) {
         return object_encode(enc, any, object, NULL);
     }
@@ -650,7 +657,12 @@ static int message_encode(struct encoder *enc, const struct proto_type *type,
     } else {
         fits = fits && type->form == FORM_DURATION && duration_encode(value, enc->out);
     }
-    return fits ? STI_OK : encoding_misfit(&enc->path, value, type->name + 1, false);
+
+    const char *expected = type->form == FORM_TIMESTAMP
+                               ? "google.protobuf.Timestamp, such as 2026-12-18T10:00:00Z"
+                           : type->form == FORM_DURATION ? "google.protobuf.Duration, such as 1.5s"
+                                                         : type->name + 1;
+    return fits ? STI_OK : encoding_misfit(&enc->path, value, expected, false);
 }
 
 /* Write the path of indexes from the file to a message. A message's name begins with that of each

@@ -16,6 +16,7 @@ enum {
     RESPONSE_BYTES_MAX = 64 << 20, /* of `call` */
     REFERENCES_MAX = 256,
     CACHE_BYTES_MAX = 8 << 20, /* for Avro it counts the responses, not the parsed types */
+    GUESSES_MAX = 100,         /* wrong ones in a row, before a pause of RETRY_MS */
     RETRY_MS = 10000,
     SLOW_MS = 2000,
     PAUSE_MS = 60000
@@ -36,6 +37,8 @@ struct registry {
     size_t cache_bytes;
     struct sti_err outage;
     int64_t paused_until_ms;
+    int wrong_guesses;
+    int64_t guess_at_ms;
 };
 
 /* The requests for one id. */
@@ -270,7 +273,26 @@ static struct schema *cache_get(struct registry *registry, const struct sti_sche
 
 /* ---- the interface -------------------------------------------------------------------------- */
 
-static int registry_find(struct registry *registry, const struct sti_schema_id *id,
+static void schema_guess(struct registry *registry, struct schema *schema)
+{
+    if (rest_now_ms() < registry->guess_at_ms) {
+        (void)sti_err_set(&schema->failure, STI_E_THROTTLED,
+                          "%d GUIDs in a row were unknown, so others are skipped for %d s. "
+                          "--schema-registry URL looks up all, and '' none",
+                          GUESSES_MAX, RETRY_MS / 1000);
+        return;
+    }
+
+    schema_fetch(registry, schema);
+    bool is_wrong = schema->parsed == NULL && schema->failure.code == STI_E_NOT_FOUND;
+    registry->wrong_guesses = is_wrong ? registry->wrong_guesses + 1 : 0;
+    if (registry->wrong_guesses == GUESSES_MAX) {
+        registry->wrong_guesses = 0;
+        registry->guess_at_ms = rest_now_ms() + RETRY_MS;
+    }
+}
+
+static int registry_find(struct registry *registry, const struct sti_schema_id *id, bool is_guess,
                          struct serde_schema **out, struct sti_err *err)
 {
     int rc = STI_OK;
@@ -278,7 +300,8 @@ static int registry_find(struct registry *registry, const struct sti_schema_id *
     pthread_mutex_lock(&registry->mu);
     struct schema *schema = cache_get(registry, id);
     if (schema->parsed == NULL && rest_now_ms() >= schema->retry_at_ms) {
-        schema_fetch(registry, schema);
+        bool is_new = schema->retry_at_ms == 0;
+        (is_guess && is_new ? schema_guess : schema_fetch)(registry, schema);
     }
 
     *out = schema->parsed != NULL ? serde_schema_ref(schema->parsed) : NULL;

@@ -56,8 +56,10 @@ struct registry_module {
     void (*close)(struct registry *registry);
 
     /* Get a schema, for serde_schema_unref. It may wait for the registry.
+     * @param is_guess  the data may only look like an id. After many such ids that the registry
+     *                  lacks, it is not asked for new ones for a while.
      * @return STI_OK; STI_E_NOT_FOUND: no such id; or another error with the reason @thread any */
-    int (*find)(struct registry *registry, const struct sti_schema_id *id,
+    int (*find)(struct registry *registry, const struct sti_schema_id *id, bool is_guess,
                 struct serde_schema **out, struct sti_err *err);
 
     /* Request the id of the latest version of a subject.
