@@ -55,8 +55,9 @@ struct expression {
     bool is_number; /* `given` is `number` */
     struct number number;
     struct instant time; /* `text` as a time */
-    /* In any record that was compared. `saw_order`: a field of the type that <, <=, > or >= needs. */
-    atomic_bool saw_json, saw_field, saw_order;
+    /* In any record that was compared. `saw_order`: a field of the type that <, <=, > or >= needs.
+     * `saw_other`: a number or a text that is not of that type. */
+    atomic_bool saw_json, saw_field, saw_order, saw_other;
 
     char *text;              /* of a comparison or search, without its quotes */
     char *compact, *escaped; /* of a search: how else JSON may write `text`, or NULL */

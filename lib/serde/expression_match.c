@@ -91,6 +91,7 @@ static bool bytes_are_in_order(struct expression *node, const void *data, size_t
     } else if (node->given[0] == '"' && time.kind == INSTANT_NONE) {
         order = compare_texts(data, len, node->text);
     } else {
+        note(&node->saw_other);
         return false;
     }
 
@@ -167,8 +168,11 @@ static bool field_matches(struct expression *node, const struct jnode *field)
     if (node->kind == EXPRESSION_EQUAL) {
         return jnode_equal(node->json, field);
     }
-    return field->kind == JNODE_NUMBER && node->is_number &&
-           bytes_are_in_order(node, field->text, field->len);
+    if (field->kind == JNODE_NUMBER && !node->is_number) {
+        note(&node->saw_other);
+        return false;
+    }
+    return field->kind == JNODE_NUMBER && bytes_are_in_order(node, field->text, field->len);
 }
 
 /* @return NULL if the array is too short */

@@ -35,14 +35,15 @@ void serde_filter_review(const struct expression *filter,
                            "no record that was compared has the field %s.%.200s", subject,
                            node->path);
             visit(arg, warning);
-        } else if (node->saw_field && expression_is_ordering(node) && !node->saw_order) {
+        } else if (node->saw_field && expression_is_ordering(node) &&
+                   (!node->saw_order || node->saw_other)) {
             const char *type = node->time.kind == INSTANT_DURATION ? "a duration"
                                : node->time.kind != INSTANT_NONE   ? "a time in ISO 8601"
                                                                    : "a text";
-            (void)snprintf(warning, sizeof warning,
-                           "no record that was compared has %s in %s%s%.200s",
-                           node->is_number ? "a number" : type, subject,
-                           node->path[0] != '\0' ? "." : "", node->path);
+            (void)snprintf(
+                warning, sizeof warning, "%s record that was compared has %s in %s%s%.200s",
+                node->saw_order ? "not every" : "no", node->is_number ? "a number" : type, subject,
+                node->path[0] != '\0' ? "." : "", node->path);
             visit(arg, warning);
         }
         serde_filter_review(node->operands, visit, arg);

@@ -187,16 +187,19 @@ static struct serde_miss miss_of(const struct serde_reader *reader, enum express
         return (struct serde_miss){0};
     }
     if (part->err.code != STI_OK) {
-        return (struct serde_miss){name, part->err.msg, true, true};
+        int code = part->err.code;
+        bool is_final =
+            code == STI_E_INVALID_ARGUMENT || code == STI_E_NOT_FOUND || code == STI_E_UNSUPPORTED;
+        return (struct serde_miss){name, part->err.msg, true, true, is_final ? NULL : &part->err};
     }
 
     /* A binary key, such as an integer, often only looks as if it had an id. */
     bool has_id = part->has_id && !part->is_json && (part->id.has_guid || part->id.number != 0);
     if (has_id && (which == SUBJECT_VALUE || seen->is_not_json)) {
         return (struct serde_miss){name, "it is not JSON, and its schema is not available", true,
-                                   false};
+                                   false, NULL};
     }
-    return seen->is_not_json ? (struct serde_miss){name, "it is not JSON", false, false}
+    return seen->is_not_json ? (struct serde_miss){name, "it is not JSON", false, false, NULL}
                              : (struct serde_miss){0};
 }
 
@@ -210,7 +213,8 @@ bool serde_reader_matches(struct serde_reader *reader, struct expression *filter
 
     struct serde_miss of_key = miss_of(reader, SUBJECT_KEY);
     *miss = miss_of(reader, SUBJECT_VALUE);
-    if (miss->part == NULL || (of_key.is_undecoded && !miss->is_undecoded)) {
+    if (miss->part == NULL || (of_key.is_undecoded && !miss->is_undecoded) ||
+        of_key.outage != NULL) {
         *miss = of_key;
     }
     return matches;

@@ -188,6 +188,8 @@ struct serde_miss {
     const char *reason; /* valid until the next record */
     bool is_undecoded;  /* it names a schema, or should; false: it is only not JSON */
     bool has_error;     /* `reason` is that of serde_part.err */
+    /* Why a schema that the filter has needed could not be fetched, if it may exist; or NULL. */
+    const struct sti_err *outage;
 };
 
 /* True if the record matches a filter, and those that follow it by `next`. NULL matches all. */
@@ -213,7 +215,7 @@ void serde_reader_put_json(struct serde_reader *reader, const char *topic, int32
  * @return STI_OK, or STI_E_INVALID_ARGUMENT: "expected ... at position N, found ..." */
 int serde_filter_add(struct expression **filter, const char *text, struct sti_err *err);
 /* After the last record, get a sentence for each condition that could not match, because no record
- * had its field, or had it with a type that can be compared. */
+ * had its field, or some had it with a type that cannot be compared. */
 void serde_filter_review(const struct expression *filter,
                          void (*visit)(void *arg, const char *warning), void *arg);
 

@@ -427,9 +427,20 @@ static size_t emit_matches(struct reader *r, const struct sti_records *records, 
 
     for (; i < count && !stopping(c); i++) {
         const struct sti_record *record = &records->records[i];
+        const struct sti_err *outage = NULL;
         serde_reader_start(&r->shown, record);
-        bool matches = is_in_time_range(c, record) &&
-                       (c->filter == NULL || cli_filter_matches(c->filter, &r->shown, records));
+        bool matches =
+            is_in_time_range(c, record) &&
+            (c->filter == NULL || cli_filter_matches(c->filter, &r->shown, records, &outage));
+
+        /* A group would commit the record, and never see whether it matches. */
+        if (outage != NULL && c->selection.common.group != NULL) {
+            struct sti_err err = *outage;
+            (void)sti_err_wrap(&err, err.code, "the group stays at offset %lld of %s-%d",
+                               (long long)record->offset, records->topic, records->partition);
+            failed(c, err.code, &err);
+            break;
+        }
         if (matches && emit(r, records, i, 1) == 0) {
             break;
         }
@@ -1205,6 +1216,7 @@ static int run(struct cli *cli, int argc, char **argv)
         }
 
         if (c->format != NULL) {
+            c->decoder.is_strict = c->filter != NULL && c->selection.common.group != NULL;
             status = cli_decoder_open(cli, &c->decoder);
         }
         if (status == CLI_OK) {

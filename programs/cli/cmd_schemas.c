@@ -108,6 +108,15 @@ static int unexpected(struct job *job)
                        "the response is not from a schema registry: check --schema-registry");
 }
 
+/* Both `check` and `alter` succeed for a subject that does not exist, also for a misspelled one. */
+static void new_subject_note(struct job *job)
+{
+    if (job->subject != NULL && !job->cli->json &&
+        request(job, NULL, "subjects/*/versions", job->subject, NULL) == STI_E_NOT_FOUND) {
+        cli_line(stderr, "note: the subject %s has no schema yet", job->subject);
+    }
+}
+
 /* ---- list ---- */
 
 /* Add the type, the number of versions and the latest id. */
@@ -271,7 +280,12 @@ static int alter_run(struct job *job)
                  sti_status_name(rc));
         return CLI_FAILED;
     }
-    return rc == STI_OK ? settings_run(job) : failure(job, rc);
+    if (rc != STI_OK) {
+        return failure(job, rc);
+    }
+
+    new_subject_note(job);
+    return settings_run(job);
 }
 
 /* ---- describe ---- */
@@ -399,11 +413,23 @@ static int schema_load(struct job *job)
         rc = sti_err_set(&job->err, STI_E_INVALID_ARGUMENT, "%.160s: %s", job->file, refusal);
     } else if (len == 0 || is_too_long || string == NULL) {
         rc = sti_err_set(&job->err, STI_E_INVALID_ARGUMENT,
-                         "%.160s: expected a schema in UTF-8, of at most 4 MiB", job->file);
+                         "%.160s %s: expected a schema in UTF-8, of at most 4 MiB", job->file,
+                         is_too_long ? "is too large"
+                         : len == 0  ? "is empty"
+                                     : "has another encoding");
     } else {
         job->schema = json_pack("{s:O,s:s,s:O}", "schema", string, "schemaType", job->type,
                                 "references", job->references);
     }
+
+    /* Many Avro schemas are in files that end in .json, and no JSON Schema has this type. */
+    json_t *document =
+        rc == STI_OK && strcmp(job->type, "JSON") == 0 ? json_loadb(start, len, 0, NULL) : NULL;
+    if (strcmp(text_of(document, "type", ""), "record") == 0) {
+        rc = sti_err_set(&job->err, STI_E_INVALID_ARGUMENT,
+                         "%.160s is an Avro schema: add --type avro", job->file);
+    }
+    json_decref(document);
 
     if (file != NULL && !is_stdin) {
         (void)fclose(file);
@@ -484,6 +510,7 @@ static int check_run(struct job *job)
         cli_line(stdout, "%s is compatible with %s", job->file, job->subject);
     }
     if (json_is_true(verdict)) {
+        new_subject_note(job);
         return CLI_OK;
     }
 

@@ -280,6 +280,9 @@ static int schema_get(const struct cli_decoder *decoder, const struct sti_schema
     }
 
     bool is_missing = rc == STI_E_NOT_FOUND || rc == STI_E_UNSUPPORTED;
+    if (!is_missing && decoder->is_strict) {
+        return rc;
+    }
     if (!is_missing && !atomic_exchange(&own->has_warned, true)) {
         cli_line(stderr, "warning: records with a schema are printed unchanged: %s", err->msg);
     }
@@ -303,7 +306,7 @@ struct serde_reader cli_decoder_reader(struct cli_decoder *decoder)
     /* A profile is for all topics, also for those without a schema. */
     return (struct serde_reader){
         .find = decoder->registry != NULL || decoder->own != NULL ? schema_find : NULL,
-        .guess = decoder->own != NULL ? schema_guess : NULL,
+        .guess = decoder->own != NULL && !decoder->is_strict ? schema_guess : NULL,
         .arg = decoder,
         .as = {decoder->key_as, decoder->value_as},
         .expects_schema = decoder->registry != NULL && !decoder->from_profile};

@@ -30,6 +30,7 @@ struct cli_decoder {
     /* The options. */
     enum serde_as key_as, value_as;
     const char *url, *ca_file, *user, *password_file;
+    bool is_strict; /* trouble with the cluster's own registry is an error of the record too */
 
     /* Set by cli_decoder_open if there is a URL. */
     bool from_profile;

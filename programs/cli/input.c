@@ -171,7 +171,14 @@ static int text_part(struct input *in, enum input_part part, const void **data, 
     if (is_line && is_blank(*data, *len)) {
         return STI_E_WOULD_BLOCK;
     }
-    return schema_explain(in, part, text_encode(in, part, id, data, len, err), err);
+
+    bool is_cut = is_line && *len == 1 && strchr("{[", *(const char *)*data) != NULL;
+    rc = text_encode(in, part, id, data, len, err);
+    if (rc == STI_E_INVALID_ARGUMENT && is_cut) {
+        return sti_err_set(err, rc,
+                           "the value is not JSON: a value of several lines needs --whole-file");
+    }
+    return schema_explain(in, part, rc, err);
 }
 
 /* Parse a line of text. Returns STI_E_WOULD_BLOCK if it has no record; see input_next. */
@@ -489,6 +496,16 @@ static int json_part(struct input *in, const struct jnode *line, enum input_part
     char *copy = message != NULL ? xcheck(strndup(message->text, message->len)) : NULL;
     value.message = copy;
     rc = json_encode(in, part, &value, data, len, err);
+
+    /* `consume` prints JSON that has no schema as a string. */
+    if (rc == STI_E_INVALID_ARGUMENT && !has_own_id && value.json->kind == JNODE_STRING) {
+        struct jtree tree = {0};
+        value.json = jtree_parse(&tree, value.json->text, value.json->len, JTREE_STRICT);
+        if (jnode_is(value.json, JNODE_OBJECT) || jnode_is(value.json, JNODE_ARRAY)) {
+            rc = json_encode(in, part, &value, data, len, err);
+        }
+        jtree_fini(&tree);
+    }
     free(copy);
     return has_own_id ? rc : schema_explain(in, part, rc, err);
 }

@@ -390,6 +390,18 @@ class Decode(harness.TestCase):
         self.assertIn("the request to the schema registry failed", shown["value_error"])
         self.assertEqual(value_bytes(shown), framed(1))
 
+    def test_a_group_does_not_pass_what_its_filter_cannot_read_yet(self):
+        self.produce([b'{"v":2}', self.frame(avro(record("R", v="int")), long(3)), framed(9)], [b"k"] * 3)
+        args = "--group", "g", "--schema-registry", self.registry.url, "--filter", "v > 1"
+
+        self.registry.outage = 503
+        done = self.consume(*args, status=1)
+        self.assertEqual(done.json_lines, [{"v": 2}])
+        self.assertIn("offset 1", done.err)
+
+        self.registry.outage = None
+        self.assertEqual(self.consume(*args).json_lines, [{"v": 3}])
+
     def test_a_slow_failure_is_not_repeated_for_each_id(self):
         self.produce([framed(schema_id) for schema_id in range(5)])
         self.registry.outage, self.registry.delay_s = 504, 2.1

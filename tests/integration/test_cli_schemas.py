@@ -94,6 +94,27 @@ class Commands(harness.TestCase):
         self.assertNotIn("warning", self.consume("--filter", "key = k").err)
         self.assertIn("has a time in ISO 8601 in value.a", self.consume("--filter", "a > 2026-12-18").err)
 
+    def test_json_is_moved_into_avro_and_filtered(self):
+        self.begin()
+        at, label = {"type": "long", "logicalType": "timestamp-millis"}, {"type": "string", "logicalType": "uuid"}
+        self.create("t-value", "r.avsc", record(v=["int", "string"], at=at, id=(label, "")))
+        self.send({"value": '{"v":5,"at":0}'}, {"value": '{"v":"a","at":%d}' % 2**62}, args=("--value-schema", 1))
+        self.send(self.consume("--format", "json").json_lines[0])
+
+        self.assertEqual(self.consume("--filter", "v = 5", "--format", "%o").out.split(), ["0", "2"])
+        self.assertIn("not every record", self.consume("--filter", "at > 2027-01-01").err)
+        self.assertIn("--whole-file", self.cli(self.host, "produce", "t", data=b'{\n"v": 5}', status=1).err)
+
+    def test_mistakes_in_files_and_subjects_are_named(self):
+        self.begin()
+        self.assertIn("--type avro", self.schema("create", "s", "--file", self.file("a.json", V1), status=1).err)
+        self.assertIn("is empty", self.schema("create", "s", "--file", self.file("a.avsc", ""), status=1).err)
+
+        commands = ("check", "s", "--file", self.file("a.avsc", V1)), ("alter", "s", "--compatibility", "none")
+        self.assertEqual(["has no schema yet" in self.schema(*args).err for args in commands], [True] * 2)
+        self.create("s", "a.avsc", V1)
+        self.assertEqual([self.schema(*args).err for args in commands], [""] * 2)
+
     def test_the_life_of_a_subject(self):
         self.begin()
         created = [self.create("t-value", "r.avsc", text) for text in (V1, V2, V1)]

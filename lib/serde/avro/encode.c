@@ -315,7 +315,12 @@ static int record_encode(struct encoding *enc, const struct avro_type *type,
     for (size_t i = 0; i < type->count && rc == STI_OK; i++) {
         const struct avro_member *field = &type->members[i];
 
-        enc->in_default = in_default || values[i] == NULL;
+        /* A default may be no valid UUID. Its record must still be written again as it is shown. */
+        bool is_default = values[i] == NULL ||
+                          (field->type->logical == AVRO_UUID && field->type->kind == AVRO_STRING &&
+                           jnode_equal(field->default_value, values[i]));
+
+        enc->in_default = in_default || is_default;
         rc = child_encode(enc, field->type, field->name,
                           values[i] != NULL ? values[i] : field->default_value);
     }
