@@ -14,3 +14,4 @@ install(TARGETS serde_worker RUNTIME DESTINATION "${CMAKE_INSTALL_LIBDIR}/stream
 
 streamit_unit_test(test_serde_calls tests/test_calls.c LINK serde_linked streamit_test_host)
 add_dependencies(test_serde_calls serde_worker)
+streamit_unit_test(test_serde_cache tests/test_cache.c worker/schemas.c LINK streamit_engine lib_serde_codecs)

@@ -21,7 +21,8 @@
 #define WIRE_NULL    UINT32_MAX
 
 enum { WIRE_EXIT_NO_MEMORY = 3, WIRE_EXIT_VERSION = 4 };
-/* A batch, its records after decompression, and a result may each take this part of the memory. */
+/* A batch, its records after decompression, a result, and the cache of schemas may each take this
+ * part of the memory. */
 enum { WIRE_MEMORY_PARTS = 4 };
 
 enum { WIRE_PART_BLOBS = 6 }; /* the pointers of struct sti_serde_part */

@@ -112,7 +112,7 @@ static void request_serve(uint64_t memory_bytes, struct buffer *in, struct buffe
     *out = job.out;
     buffer_recycle(in);
     buffer_recycle(out);
-    schemas_trim();
+    schemas_trim(&job);
 }
 
 int main(int argc, char **argv)

@@ -7,11 +7,12 @@
 
 #include "worker.h"
 
-enum { SCHEMAS_MAX = 128, CACHE_BYTES = 8 << 20 };
+enum { SCHEMAS_MAX = 128 };
 
 /* A record may add two schemas to a job that is not full. */
 static struct known_schema cache[SCHEMAS_MAX + SERDE_PARTS];
 static size_t cache_count, cache_bytes;
+static uint64_t use_count;
 
 static struct answer {
     struct sti_schema_id id;
@@ -19,28 +20,37 @@ static struct answer {
     struct sti_err err;
 } answers[SCHEMAS_MAX + SERDE_PARTS];
 
-static bool cache_is_full(void)
+/* The schemas of one record never fill it, or they would be parsed again for each record. */
+static bool cache_is_full(const struct job *job)
 {
-    return cache_count >= SCHEMAS_MAX || cache_bytes >= CACHE_BYTES;
+    bool is_large = cache_bytes >= job->memory_bytes / WIRE_MEMORY_PARTS;
+    return cache_count >= SCHEMAS_MAX || (is_large && cache_count > SERDE_PARTS);
 }
 
 bool schemas_are_full(const struct job *job)
 {
-    return job->asked_count >= SCHEMAS_MAX || cache_is_full();
+    return job->asked_count >= SCHEMAS_MAX || cache_is_full(job);
 }
 
-void schemas_trim(void)
+static int latest_first(const void *a, const void *b)
 {
-    if (!cache_is_full()) {
+    const struct known_schema *x = a, *y = b;
+    return (x->used < y->used) - (x->used > y->used);
+}
+
+void schemas_trim(const struct job *job)
+{
+    if (!cache_is_full(job)) {
         return;
     }
 
-    while (cache_count > 0) {
-        cache_count--;
-        serde_schema_unref(cache[cache_count].parsed);
-        free(cache[cache_count].json);
+    qsort(cache, cache_count, sizeof *cache, latest_first);
+    while (cache_count > SERDE_PARTS) {
+        struct known_schema *schema = &cache[--cache_count];
+        cache_bytes -= schema->bytes;
+        serde_schema_unref(schema->parsed);
+        free(schema->json);
     }
-    cache_bytes = 0;
 }
 
 json_t *schema_texts(const json_t *document)
@@ -57,7 +67,7 @@ json_t *schema_texts(const json_t *document)
 }
 
 /* It takes over `json`. */
-static const struct known_schema *cache_get(char *json)
+static struct known_schema *cache_get(char *json)
 {
     for (size_t i = 0; i < cache_count; i++) {
         if (strcmp(cache[i].json, json) == 0) {
@@ -81,7 +91,8 @@ static const struct known_schema *cache_get(char *json)
         (void)sti_err_wrap(&schema->err, STI_E_INVALID_ARGUMENT, "the schema is invalid");
     }
 
-    cache_bytes += strlen(json) + (schema->parsed != NULL ? schema->parsed->bytes : 0);
+    schema->bytes = strlen(json) + (schema->parsed != NULL ? schema->parsed->bytes : 0);
+    cache_bytes += schema->bytes;
     json_decref(texts);
     json_decref(document);
     return schema;
@@ -106,7 +117,8 @@ static void answer_get(struct answer *answer)
     }
     worker_receive(json, reply.len);
 
-    const struct known_schema *schema = cache_get(json);
+    struct known_schema *schema = cache_get(json);
+    schema->used = ++use_count;
     answer->schema = schema->parsed != NULL ? schema : NULL;
     answer->err = schema->err;
 }

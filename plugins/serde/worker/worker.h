@@ -37,15 +37,17 @@ struct known_schema {
     const char *format;
     struct serde_schema *parsed; /* NULL: it is invalid, and `err` says why */
     struct sti_err err;
+    size_t bytes;
+    uint64_t used; /* it is larger for a schema that was asked for later */
 };
 
 /* Get a schema from the plugin, at most once in a job. @return NULL, and the reason */
 const struct known_schema *job_schema(struct job *job, const struct sti_schema_id *id,
                                       struct sti_err *err);
-/* True if the job must end, so that the cache can be emptied. */
+/* True if the job must end, so that the cache can be trimmed. */
 bool schemas_are_full(const struct job *job);
-/* Empty the cache if it is full. Call it between jobs. */
-void schemas_trim(void);
+/* If the cache is full, keep only its latest schemas. Call it between jobs. */
+void schemas_trim(const struct job *job);
 /* The texts of a schema in the order of serde_schema_new. @return the caller frees the array */
 json_t *schema_texts(const json_t *document);
 
