@@ -41,6 +41,11 @@ struct sti_schema_query {
     void *arg;
     struct sti_schema_caller caller;
     const uint8_t *guid; /* 16 bytes that name the schema in place of `id`; or NULL */
+    /* The schema was registered before this time of the host's monotonic clock, if at all. So one
+     * sync of a registry serves all queries with that time. 0: now. */
+    uint64_t since_us;
+    /* The id is probably binary data. Fail with STI_E_NOT_FOUND rather than begin a download. */
+    bool avoids_download;
 };
 
 /* The schema that a query names. */
