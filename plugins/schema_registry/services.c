@@ -286,7 +286,7 @@ static int serialization_begin(struct sr_registry *registry, const struct sti_sc
     return rc;
 }
 
-/* When did the console begin to ask for an id? A query has no time of its own.
+/* When did the console begin to ask for an id? This is for a query without a time.
  * @param forget  it gets its result now, so the next query needs another sync */
 static uint64_t asked_since(struct sr_registry *registry, struct sti_schema_id id, bool forget)
 {
@@ -362,8 +362,9 @@ int sr_schemas_get(void *self, const struct sti_schema_query *query, struct sti_
         return rc;
     }
 
-    rc = proof_check(registry, asked_since(registry, id, false), err);
-    if (rc != STI_E_THROTTLED) {
+    bool has_time = query->struct_size >= sizeof *query && query->since_us != 0;
+    rc = proof_check(registry, has_time ? query->since_us : asked_since(registry, id, false), err);
+    if (rc != STI_E_THROTTLED && !has_time) {
         (void)asked_since(registry, id, true);
     }
     return rc == STI_OK ? schemas_visit(registry, query, err) : rc;

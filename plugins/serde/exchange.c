@@ -39,16 +39,16 @@ static int worker_start(struct service *service, struct sti_err *err)
 static int schema_serve(struct call *call)
 {
     const struct sti_child *worker = &call->service->worker;
-    struct sti_schema_id id;
+    struct wire_need need;
     struct wire_schema reply = {0};
     char *json = NULL;
 
-    int cause = sti_child_receive(worker, &id, sizeof id);
+    int cause = sti_child_receive(worker, &need, sizeof need);
     if (cause != 0) {
         return cause;
     }
 
-    if (call_schema_get(call, &id, &json, &reply.err) == STI_OK) {
+    if (call_schema_get(call, &need, &json, &reply.err) == STI_OK) {
         reply = (struct wire_schema){.len = strlen(json)};
     }
     cause = sti_child_send(worker, &reply, sizeof reply);

@@ -15,13 +15,17 @@ struct refusal {
     struct sti_err err;
 };
 
-enum { REFUSALS_MAX = 256 };
+enum {
+    REFUSALS_MAX = 256,
+    WRONG_GUESSES_MAX = 4 /* after so many, a call takes only GUIDs that need no download */
+};
 
 struct schema_source {
     struct schema_lookup lookup;
     char client[CLIENT_NAME_SIZE];
     /* To prove that it lacks an id, a registry needs a pause. The next turns shall not repeat it. */
     struct buffer refusals;
+    uint32_t wrong_guesses;
 };
 
 static void on_schema(void *arg, const char *json)
@@ -69,9 +73,10 @@ static int postpone(struct call *call, struct sti_err *err)
     return err->code = STI_E_UNAVAILABLE;
 }
 
-int call_schema_get(struct call *call, const struct sti_schema_id *id, char **json,
+int call_schema_get(struct call *call, const struct wire_need *need, char **json,
                     struct sti_err *err)
 {
+    const struct sti_schema_id *id = &need->id;
     if (call->source == NULL && source_open(call, err) != STI_OK) {
         return postpone(call, err);
     }
@@ -83,9 +88,13 @@ int call_schema_get(struct call *call, const struct sti_schema_id *id, char **js
         return err->code;
     }
 
+    /* A registry has a schema before its first record is written, and so before the call. */
+    bool avoids_download = need->is_guess != 0 && source->wrong_guesses >= WRONG_GUESSES_MAX;
     struct sti_schema_query query = {.struct_size = sizeof query,
                                      .id = id->number,
                                      .guid = id->has_guid ? id->guid : NULL,
+                                     .since_us = call->began_us,
+                                     .avoids_download = avoids_download,
                                      .client = source->client,
                                      .visit = on_schema,
                                      .arg = (void *)json};
@@ -101,7 +110,8 @@ int call_schema_get(struct call *call, const struct sti_schema_id *id, char **js
     if (rc == STI_E_UNSUPPORTED && source->lookup.instance != NULL) {
         err->code = STI_E_INVALID_ARGUMENT;
     }
-    if (source->refusals.len < REFUSALS_MAX * sizeof(struct refusal)) {
+    source->wrong_guesses += need->is_guess != 0;
+    if (!avoids_download && source->refusals.len < REFUSALS_MAX * sizeof(struct refusal)) {
         buffer_put(&source->refusals, &(struct refusal){*id, *err}, sizeof(struct refusal));
     }
     return err->code;

@@ -79,7 +79,7 @@ int exchange_run(struct call *call, struct exchange *exchange, struct sti_err *e
  * @param json  out: the caller frees it
  * @return STI_OK; STI_E_UNAVAILABLE, and the cause is in call->pending; or a status of struct
  * sti_serde_part */
-int call_schema_get(struct call *call, const struct sti_schema_id *id, char **json,
+int call_schema_get(struct call *call, const struct wire_need *need, char **json,
                     struct sti_err *err);
 void call_schemas_free(struct call *call);
 

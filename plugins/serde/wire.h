@@ -49,8 +49,13 @@ enum wire_kind { WIRE_AT = 1, WIRE_NEED, WIRE_RESULT };
 
 struct wire_frame {
     uint32_t kind;
-    uint32_t len; /* of what follows: nothing, struct sti_schema_id, or a result */
+    uint32_t len; /* of what follows: nothing, struct wire_need, or a result */
     int64_t at;   /* of WIRE_AT */
+};
+
+struct wire_need {
+    struct sti_schema_id id;
+    uint32_t is_guess; /* a GUID that no header names: other binary data may begin the same way */
 };
 
 struct wire_schema {

@@ -397,7 +397,13 @@ uint32_t schema_downloads_run(void *arg)
     return 0;
 }
 
-/* Find the download of a query, or add it. @return NULL at a limit. @locks downloads->mu held */
+static bool avoids_download(const struct sti_schema_query *query)
+{
+    return query->struct_size >= sizeof *query && query->avoids_download;
+}
+
+/* Find the download of a query, or add it if the limits and the query allow that.
+ * @locks downloads->mu held */
 static struct download *download_of(struct schema_downloads *downloads,
                                     const struct sti_schema_query *query)
 {
@@ -410,7 +416,7 @@ static struct download *download_of(struct schema_downloads *downloads,
         count += other->cached_bytes == 0;
         client_count += other->cached_bytes == 0 && strcmp(other->client, query->client) == 0;
     }
-    if (count >= DOWNLOADS_MAX || client_count >= CLIENT_DOWNLOADS_MAX) {
+    if (count >= DOWNLOADS_MAX || client_count >= CLIENT_DOWNLOADS_MAX || avoids_download(query)) {
         return NULL;
     }
 
@@ -430,7 +436,10 @@ int schema_downloads_get(struct schema_downloads *downloads, const struct sti_sc
 
     pthread_mutex_lock(&downloads->mu);
     const struct download *download = download_of(downloads, query);
-    if (download == NULL) {
+    if (download == NULL && avoids_download(query)) {
+        rc = sti_err_set(err, STI_E_NOT_FOUND,
+                         "it begins like a GUID, but was not looked up after several unknown ones");
+    } else if (download == NULL) {
         rc = sti_err_set(err, STI_E_THROTTLED,
                          "too many schemas were requested at once (%d per client, %d per node)",
                          CLIENT_DOWNLOADS_MAX, DOWNLOADS_MAX);

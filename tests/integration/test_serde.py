@@ -9,6 +9,7 @@ import json
 import os
 import signal
 import urllib.parse
+import uuid
 
 import harness
 from console_case import ConsoleRequests, produce
@@ -153,13 +154,23 @@ class Worker(SerdeCase):
         status, result = self.step(filter="tw")
         self.assertEqual((status, "install the plugin serde" in result["error"]), (501, True))
 
-    def test_its_time_counts_against_a_quota(self):
+    def begin_with_quota(self):
         config = harness.read(harness.CONFIG).decode()
         quota = 'broker: { quotas: ( { client_id = "console"; request_percentage = 1; } );'
         with open(self.path("quota.cfg"), "w", encoding="utf-8") as file:
             file.write(config.replace("broker: {", quota, 1))
         self.host = self.node(config=self.path("quota.cfg")).start()
         self.cli(self.host, "topic", "create", "t", "--partitions", 1)
+
+    def test_a_search_advances_under_the_smallest_quota(self):
+        self.begin_with_quota()
+        for _ in range(3):  # each needs a fetch of its own
+            self.store(*[json.dumps({"a": [0] * 1000}).encode()] * 200)
+
+        self.assertGreater(harness.until("a step succeeds", lambda: self.step(filter="a = 1")[1].get("next")), 0)
+
+    def test_its_time_counts_against_a_quota(self):
+        self.begin_with_quota()
         self.store(json.dumps({"a": [0] * 100_000}).encode())
 
         def is_refused():
@@ -182,6 +193,32 @@ class Schemas(SerdeCase):
         self.assertLess(len(results), 100, "an unknown id is looked up once in a call")
         problem = next(result["problem"] for result in results if "problem" in result)
         self.assertEqual((problem[0], "not registered" in problem[1]), (1, True))
+
+    def store_lookalikes(self, known):
+        """Binary values that begin like a GUID, between two records that do name a schema by it."""
+        in_header = pb.Record(value=long(2) + long(0))
+        in_header.headers.add(key="__value_schema_id", value=b"\1" + uuid.UUID(known[1]).bytes)
+        in_prefix = b"\1" + uuid.UUID(known[0]).bytes + long(1) + long(0)
+        values = [in_prefix, *(b"\1" + b"%-40d" % i for i in range(20)), in_prefix]
+        produce(self.host, "t", 0, [*(pb.Record(value=value) for value in values), in_header])
+
+    def test_binary_values_are_not_each_looked_up_outside(self):
+        registry = self.enterContext(Registry())
+        self.begin(plugins=f'validator_schema_id: {{ url = "{registry.url}"; }};')
+        known = [str(uuid.UUID(int=i)) for i in (1, 2)]
+        registry.guids = {guid: [registry.register("t-value", {"schema": ORDER})] for guid in known}
+        self.store_lookalikes(known)
+
+        lines = harness.until("a call has skipped", lambda: "not looked up" in str(found := self.lines()) and found)
+        self.assertEqual([line["offset"] for line in lines if "value_error" not in line], [0, 21, 22])
+
+    def test_binary_values_hide_no_guid_of_the_own_registry(self):
+        self.begin()
+        self.register(ORDER)
+        with Api(self.host) as api:
+            guid = api.ok("GET", "/subjects/t-value/versions/1")["guid"]
+        self.store_lookalikes([guid, guid])
+        self.assertEqual([line["offset"] for line in self.lines(filter="id > 0")], [0, 21, 22])
 
     def test_more_schemas_than_the_cache_holds(self):
         self.begin()

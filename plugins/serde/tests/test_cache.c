@@ -16,11 +16,11 @@ static size_t reply_pos;
 /* Each id below UNKNOWN_MIN is an enum with a name of its own. */
 void worker_send(const void *data, size_t len)
 {
-    if (len != sizeof(struct sti_schema_id)) {
+    if (len != sizeof(struct wire_need)) {
         return;
     }
 
-    uint32_t id = ((const struct sti_schema_id *)data)->number;
+    uint32_t id = ((const struct wire_need *)data)->id.number;
     char text[4096];
     int used = snprintf(text, sizeof text,
                         "{\"type\":\"AVRO\",\"schemas\":[\"{\\\"type\\\":\\\"enum\\\","
@@ -52,7 +52,7 @@ void worker_out_of_memory(void)
 static struct serde_schema *parsed_of(struct job *job, uint32_t number)
 {
     const struct known_schema *schema =
-        job_schema(job, &(struct sti_schema_id){.number = number}, &(struct sti_err){0});
+        job_schema(job, &(struct sti_schema_id){.number = number}, false, &(struct sti_err){0});
     return schema == NULL ? NULL : schema->parsed;
 }
 
@@ -83,9 +83,22 @@ static void the_schemas_of_a_record_stay_however_large_they_are(void **state)
     serde_schema_unref(other);
 }
 
+static void unknown_ids_do_not_end_a_job(void **state)
+{
+    struct job job = {.memory_bytes = 1 << 30};
+    (void)state;
+
+    for (uint32_t i = 0; i < 1000; i++) {
+        assert_null(parsed_of(&job, UNKNOWN_MIN + i));
+        assert_false(schemas_are_full(&job));
+    }
+    assert_non_null(parsed_of(&job, 1));
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(the_schemas_of_a_record_stay_however_large_they_are)};
+        cmocka_unit_test(the_schemas_of_a_record_stay_however_large_they_are),
+        cmocka_unit_test(unknown_ids_do_not_end_a_job)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -26,6 +26,7 @@ static struct fixture {
     bool has_gate;     /* each lookup waits for `gate` */
     char askers[2 * CALLS];
     size_t asker_count;
+    uint64_t synced_us, sync_count; /* a real registry must sync before it denies an id */
     struct buffer out;
 } fix;
 
@@ -42,7 +43,11 @@ static int registry_get(void *self, const struct sti_schema_query *query, struct
     if (query->id == FATAL) {
         (void)kill(fix.service->worker.pid, fix.signal_number);
     }
-    if (query->id == UNKNOWN) {
+    if (query->id >= UNKNOWN && (query->since_us == 0 || query->since_us != fix.synced_us)) {
+        fix.synced_us = query->since_us;
+        fix.sync_count++;
+    }
+    if (query->id >= UNKNOWN) {
         return sti_err_set(err, STI_E_NOT_FOUND, "no such schema");
     }
 
@@ -173,6 +178,16 @@ static void a_filter_hands_over_what_it_cannot_decode(void **state)
     assert_string_equal(decode_all(&call), "1;no such schema?");
 }
 
+static void one_sync_of_the_registry_serves_a_call(void **state)
+{
+    struct sti_serde_decode call = call_of((const uint8_t[]){UNKNOWN, UNKNOWN + 1, UNKNOWN + 2}, 3);
+    (void)state;
+
+    assert_int_equal(fix.serde->decode(fix.service, &call, NULL), STI_OK);
+    (void)sem_wait(&fix.done);
+    assert_int_equal(fix.sync_count, 1);
+}
+
 static void a_batch_beyond_the_limit_is_named(void **state)
 {
     struct sti_serde_decode call = call_of((const uint8_t[50]){GOOD}, 50);
@@ -246,6 +261,7 @@ int main(void)
     const struct CMUnitTest tests[] = {TEST(only_the_record_that_crashes_the_worker_stays_bytes),
                                        TEST(a_kill_fails_one_call_and_blames_no_record),
                                        TEST(a_filter_hands_over_what_it_cannot_decode),
+                                       TEST(one_sync_of_the_registry_serves_a_call),
                                        TEST(a_batch_beyond_the_limit_is_named),
                                        TEST(a_client_does_not_wait_for_the_backlog_of_another),
                                        TEST(encoding_ends_at_the_value_that_does_not_fit)};

@@ -17,17 +17,31 @@ struct scan {
     bool is_over;
 };
 
+static bool is_guess(const struct sti_record *record, const struct sti_schema_id *id)
+{
+    struct serde_framed framed;
+
+    for (int which = 0; id->has_guid && which < SERDE_PARTS; which++) {
+        if (serde_id_find(record, (enum expression_subject)which, &framed) && framed.is_in_header &&
+            sti_schema_id_equal(&framed.id, id)) {
+            return false;
+        }
+    }
+    return id->has_guid;
+}
+
 static int schema_find(void *arg, const struct sti_schema_id *id, struct serde_schema **out,
                        struct sti_err *err)
 {
-    struct job *job = arg;
+    struct scan *scan = arg;
 
     /* Registries count from 1, and a small integer begins with zeros. */
     if (!id->has_guid && id->number == 0) {
         return STI_OK;
     }
 
-    const struct known_schema *schema = job_schema(job, id, err);
+    const struct known_schema *schema =
+        job_schema(scan->job, id, is_guess(scan->reader.record, id), err);
     if (schema == NULL) {
         return err->code;
     }
@@ -52,7 +66,7 @@ static void part_describe(struct scan *scan, const struct sti_record *record,
         .is_in_header =
             part->has_id && serde_id_find(record, which, &framed) && framed.is_in_header};
     if (part->is_json && part->has_id) {
-        out->lacks_names = job_schema(scan->job, &part->id, NULL)->parsed->lacks_names;
+        out->lacks_names = job_schema(scan->job, &part->id, false, NULL)->parsed->lacks_names;
     }
 }
 
@@ -79,7 +93,7 @@ static void part_write(struct scan *scan, const struct sti_record *record,
 
     const char *format = part->is_json ? "integer" : NULL;
     if (part->is_json && part->has_id) {
-        format = job_schema(scan->job, &part->id, NULL)->format;
+        format = job_schema(scan->job, &part->id, false, NULL)->format;
     }
     wire_put_text(out, format);
     wire_put_text(out, part->message);
@@ -292,7 +306,7 @@ static void conditions_write(const struct expression *first, uint32_t *index, st
 
 void job_decode(struct job *job)
 {
-    struct scan scan = {.job = job, .reader = {.find = schema_find, .arg = job}};
+    struct scan scan = {.job = job, .reader = {.find = schema_find, .arg = &scan}};
     struct expression_mistake mistake;
 
     scan.aborted = (const void *)cursor_get_bytes(&job->body, job->request.aborted_count *

@@ -166,7 +166,7 @@ static int value_serve(struct job *job, const struct value *value, struct buffer
     }
 
     const struct sti_schema_id id = {.number = value->head.schema_id};
-    const struct known_schema *schema = job_schema(job, &id, err);
+    const struct known_schema *schema = job_schema(job, &id, false, err);
     if (schema == NULL) {
         return err->code;
     }

@@ -98,13 +98,14 @@ static struct known_schema *cache_get(char *json)
     return schema;
 }
 
-static void answer_get(struct answer *answer)
+static void answer_get(struct answer *answer, bool is_guess)
 {
-    const struct wire_frame frame = {.kind = WIRE_NEED, .len = sizeof answer->id};
+    const struct wire_need need = {.id = answer->id, .is_guess = is_guess};
+    const struct wire_frame frame = {.kind = WIRE_NEED, .len = sizeof need};
     struct wire_schema reply;
 
     worker_send(&frame, sizeof frame);
-    worker_send(&answer->id, sizeof answer->id);
+    worker_send(&need, sizeof need);
     worker_receive(&reply, sizeof reply);
     answer->err = reply.err;
     if (reply.err.code != STI_OK) {
@@ -124,7 +125,7 @@ static void answer_get(struct answer *answer)
 }
 
 const struct known_schema *job_schema(struct job *job, const struct sti_schema_id *id,
-                                      struct sti_err *err)
+                                      bool is_guess, struct sti_err *err)
 {
     struct answer *answer = answers;
     while (answer < answers + job->asked_count && !sti_schema_id_equal(&answer->id, id)) {
@@ -132,9 +133,12 @@ const struct known_schema *job_schema(struct job *job, const struct sti_schema_i
     }
 
     if (answer == answers + job->asked_count) {
-        job->asked_count++;
         *answer = (struct answer){.id = *id};
-        answer_get(answer);
+        answer_get(answer, is_guess);
+
+        /* Binary data can have another id in each record. Those must not fill the job. */
+        job->asked_count +=
+            answer->schema != NULL || (!is_guess && job->asked_count < SCHEMAS_MAX / 2);
     }
 
     if (answer->schema == NULL) {

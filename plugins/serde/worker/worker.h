@@ -17,7 +17,7 @@ struct job {
     uint64_t until_us;  /* the end of its slice of time; 0: it has not begun */
     int64_t at;         /* the position that is being worked on */
     bool lacks_schema;  /* the plugin has to wait for one, so the job ends before `at` */
-    size_t asked_count; /* of schemas */
+    size_t asked_count; /* of the ids whose answers are kept */
 };
 
 /* ---- main.c */
@@ -41,9 +41,10 @@ struct known_schema {
     uint64_t used; /* it is larger for a schema that was asked for later */
 };
 
-/* Get a schema from the plugin, at most once in a job. @return NULL, and the reason */
+/* Get a schema from the plugin. One that it has sent is not asked for again in this job.
+ * @param is_guess  see struct wire_need   @return NULL, and the reason */
 const struct known_schema *job_schema(struct job *job, const struct sti_schema_id *id,
-                                      struct sti_err *err);
+                                      bool is_guess, struct sti_err *err);
 /* True if the job must end, so that the cache can be trimmed. */
 bool schemas_are_full(const struct job *job);
 /* If the cache is full, keep only its latest schemas. Call it between jobs. */
