@@ -55,8 +55,9 @@ struct expression {
     bool is_number; /* `given` is `number` */
     struct number number;
     struct instant time; /* `text` as a time */
-    /* In any record that was compared. `saw_order`: a field of the type that <, <=, > or >= needs. */
-    atomic_bool saw_json, saw_field, saw_order;
+    /* In any record that was compared. `saw_order`: a field of the type that <, <=, > or >= needs.
+     * `saw_other`: a number or a text that is not of that type. */
+    atomic_bool saw_json, saw_field, saw_order, saw_other;
 
     char *text;              /* of a comparison or search, without its quotes */
     char *compact, *escaped; /* of a search: how else JSON may write `text`, or NULL */
@@ -84,12 +85,16 @@ void expression_free(struct expression *tree);
 
 /* ---- expression_match.c */
 
+/* The JSON of these has more than one way to name a field. */
+enum expression_format { EXPRESSION_PLAIN, EXPRESSION_AVRO, EXPRESSION_PROTOBUF };
+
 /* A key or value. */
 struct expression_part {
     /* Set by `load`. The bytes are borrowed until the match returns. */
     const uint8_t *data; /* NULL: null */
     size_t len;
     bool is_decoded; /* `data` is the JSON that a schema, or --key-as integer, has made */
+    enum expression_format format;
 
     /* Results, for warnings. */
     bool has_missed;  /* a condition has found nothing in its bytes */

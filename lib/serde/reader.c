@@ -46,14 +46,16 @@ static bool integer_decode(struct serde_part *part)
 }
 
 /* Make `part->schema` that of `part->id`. @return false if there is none */
-static bool schema_find(struct serde_reader *reader, struct serde_part *part)
+static bool schema_find(struct serde_reader *reader, struct serde_part *part, bool is_in_header)
 {
     if (part->schema != NULL && serde_id_compare(&part->id, &part->schema_id) == 0) {
         return true;
     }
 
     struct serde_schema *schema = NULL;
-    part->err.code = reader->find(reader->arg, &part->id, &schema, &part->err);
+    bool is_guess = part->id.has_guid && !is_in_header && reader->guess != NULL;
+    part->err.code =
+        (is_guess ? reader->guess : reader->find)(reader->arg, &part->id, &schema, &part->err);
     if (part->err.code != STI_OK || schema == NULL) {
         return false;
     }
@@ -84,7 +86,7 @@ static bool schema_decode(struct serde_reader *reader, enum expression_subject w
 
     part->has_id = true;
     part->id = framed.id;
-    if (!schema_find(reader, part)) {
+    if (!schema_find(reader, part, framed.is_in_header)) {
         return false;
     }
 
@@ -168,6 +170,10 @@ static void part_load(void *reader, enum expression_subject subject, struct expr
     out->data = part->data;
     out->len = part->len;
     out->is_decoded = part->is_json;
+    out->format = part->format == NULL                ? EXPRESSION_PLAIN
+                  : part->schema->is_protobuf         ? EXPRESSION_PROTOBUF
+                  : strcmp(part->format, "AVRO") == 0 ? EXPRESSION_AVRO
+                                                      : EXPRESSION_PLAIN;
 }
 
 /* Say why the filter could not read a part, if so. */
@@ -181,16 +187,19 @@ static struct serde_miss miss_of(const struct serde_reader *reader, enum express
         return (struct serde_miss){0};
     }
     if (part->err.code != STI_OK) {
-        return (struct serde_miss){name, part->err.msg, true, true};
+        int code = part->err.code;
+        bool is_final =
+            code == STI_E_INVALID_ARGUMENT || code == STI_E_NOT_FOUND || code == STI_E_UNSUPPORTED;
+        return (struct serde_miss){name, part->err.msg, true, true, is_final ? NULL : &part->err};
     }
 
     /* A binary key, such as an integer, often only looks as if it had an id. */
     bool has_id = part->has_id && !part->is_json && (part->id.has_guid || part->id.number != 0);
     if (has_id && (which == SUBJECT_VALUE || seen->is_not_json)) {
         return (struct serde_miss){name, "it is not JSON, and its schema is not available", true,
-                                   false};
+                                   false, NULL};
     }
-    return seen->is_not_json ? (struct serde_miss){name, "it is not JSON", false, false}
+    return seen->is_not_json ? (struct serde_miss){name, "it is not JSON", false, false, NULL}
                              : (struct serde_miss){0};
 }
 
@@ -204,7 +213,8 @@ bool serde_reader_matches(struct serde_reader *reader, struct expression *filter
 
     struct serde_miss of_key = miss_of(reader, SUBJECT_KEY);
     *miss = miss_of(reader, SUBJECT_VALUE);
-    if (miss->part == NULL || (of_key.is_undecoded && !miss->is_undecoded)) {
+    if (miss->part == NULL || (of_key.is_undecoded && !miss->is_undecoded) ||
+        of_key.outage != NULL) {
         *miss = of_key;
     }
     return matches;
