@@ -17,37 +17,33 @@ struct scan {
     bool is_over;
 };
 
-static bool is_guess(const struct sti_record *record, const struct sti_schema_id *id)
+static int schema_get(struct job *job, const struct sti_schema_id *id, bool is_guess,
+                      struct serde_schema **out, struct sti_err *err)
 {
-    struct serde_framed framed;
-
-    for (int which = 0; id->has_guid && which < SERDE_PARTS; which++) {
-        if (serde_id_find(record, (enum expression_subject)which, &framed) && framed.is_in_header &&
-            sti_schema_id_equal(&framed.id, id)) {
-            return false;
-        }
-    }
-    return id->has_guid;
-}
-
-static int schema_find(void *arg, const struct sti_schema_id *id, struct serde_schema **out,
-                       struct sti_err *err)
-{
-    struct scan *scan = arg;
-
     /* Registries count from 1, and a small integer begins with zeros. */
     if (!id->has_guid && id->number == 0) {
         return STI_OK;
     }
 
-    const struct known_schema *schema =
-        job_schema(scan->job, id, is_guess(scan->reader.record, id), err);
+    const struct known_schema *schema = job_schema(job, id, is_guess, err);
     if (schema == NULL) {
         return err->code;
     }
 
     *out = serde_schema_ref(schema->parsed);
     return STI_OK;
+}
+
+static int schema_find(void *job, const struct sti_schema_id *id, struct serde_schema **out,
+                       struct sti_err *err)
+{
+    return schema_get(job, id, false, out, err);
+}
+
+static int schema_guess(void *job, const struct sti_schema_id *id, struct serde_schema **out,
+                        struct sti_err *err)
+{
+    return schema_get(job, id, true, out, err);
 }
 
 /* ---- rows ----------------------------------------------------------------------------------- */
@@ -306,7 +302,8 @@ static void conditions_write(const struct expression *first, uint32_t *index, st
 
 void job_decode(struct job *job)
 {
-    struct scan scan = {.job = job, .reader = {.find = schema_find, .arg = &scan}};
+    struct scan scan = {.job = job,
+                        .reader = {.find = schema_find, .guess = schema_guess, .arg = job}};
     struct expression_mistake mistake;
 
     scan.aborted = (const void *)cursor_get_bytes(&job->body, job->request.aborted_count *
