@@ -120,7 +120,7 @@ def live_families(case):
         f'  api: {{ file = "{harness.BUILD}/tests/plugins/template_http.so"; }};\n'
         '  api_http: { file = "transport_http.so"; handler = "api"; port = 0; };\n'
         '  validator_schema_id: { url = "http://127.0.0.1:1"; };\n'
-        "  schema_registry: { };\n"
+        "  schema_registry: { };\n  mqtt: { };\n"
         '  auth_acl: { superusers = [ "Cert:admin" ]; anonymous = "allow"; };\n'
         f'  auth_oidc: {{ issuer = "http://127.0.0.1:{harness.reserve_port()}"; audience = "a"; }};\n'
     )
