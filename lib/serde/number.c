@@ -145,7 +145,7 @@ bool number_to_nearest(const struct number *number, bool is_float, double *out)
     size_t count_max = is_float ? 7 : 15;
     uint64_t digits;
 
-    if (number->count <= count_max && llabs(exponent) <= exponent_max &&
+    if (number->count <= count_max && exponent >= -exponent_max && exponent <= exponent_max &&
         magnitude_of(number, 0, &digits)) {
         double value = number->is_negative ? -(double)digits : (double)digits;
         value = exponent < 0 ? value / powers[-exponent] : value * powers[exponent];
