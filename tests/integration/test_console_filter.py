@@ -114,6 +114,26 @@ class Page(InBrowser, FilterCase):
             self.assertEqual("".join(self.shown(page, "Searched 303 of 303", column=2)), expected, text)
             self.assertEqual("has the field" in page.run("$('gaps').innerText"), not expected, text)
 
+    def test_a_search_outlasts_a_quota(self):
+        self.store(b'{"n": 1}')
+        page = self.page(self.host, "topic=t")
+        self.shown(page, "1 record")
+
+        # A small quota refuses requests for up to ten seconds. The page's pauses are left out.
+        page.run(
+            """{
+          const {fetch: send, setTimeout: later} = window, refusals = new Map();
+          const error = 'client id "console" is over its quota of request_percentage = 1';
+          window.setTimeout = (run, ms) => later(run, ms === 500 ? 0 : ms);
+          window.fetch = async (url, more) => {
+            const count = refusals.set(`${url}`, (refusals.get(`${url}`) ?? 0) + 1).get(`${url}`);
+            return /filter=/.test(url) && count <= 20 ? new Response(JSON.stringify({error}), {status: 503}) : send(url, more);
+          };
+        }"""
+        )
+        self.go(page, topic="t", filter="n = 1")
+        self.assertEqual(self.shown(page, "Searched 1 of 1", column=2), ["0"])
+
     def test_formats_columns_and_partitions(self):
         first = {"note": "x" * 300, "id": 2**63 - 1, "to": {"city": HOSTILE}, "items": [{"n": 1}, {"n": 2}]}
         record = pb.Record(key=b'{"shop": 7}', value=json.dumps(first).encode())

@@ -194,6 +194,15 @@ class Schemas(SerdeCase):
         problem = next(result["problem"] for result in results if "problem" in result)
         self.assertEqual((problem[0], "not registered" in problem[1]), (1, True))
 
+    def test_a_filter_also_reports_text_and_what_a_negation_matches(self):
+        self.begin()
+        self.store(b'{"n": NaN}', framed(70))
+
+        for start, text, offsets, reason in (0, "n = 1", [], "not JSON"), (1, "n != 1", [1], "not registered"):
+            result = harness.until("the step succeeds", lambda: (r := self.step(start, filter=text))[0] == 200 and r[1])
+            self.assertLessEqual({row[0] for row in result["records"]}, set(offsets))
+            self.assertEqual((result["problem"][0], reason in result["problem"][1]), (start, True))
+
     def store_lookalikes(self, known):
         """Binary values that begin like a GUID, between two records that do name a schema by it."""
         in_header = pb.Record(value=long(2) + long(0))

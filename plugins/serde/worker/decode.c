@@ -139,8 +139,9 @@ static void undecided_note(struct job *job, const struct serde_miss *miss)
 {
     if (job->result.undecided_count++ == 0) {
         job->result.undecided_at = job->at;
-        (void)sti_err_set(&job->result.undecided_err, STI_E_INVALID_ARGUMENT,
-                          "the %s is not decoded: %s", miss->part, miss->reason);
+        (void)sti_err_set(&job->result.undecided_err, STI_E_INVALID_ARGUMENT, "the %s %s: %s",
+                          miss->part, miss->is_undecoded ? "is not decoded" : "has no fields",
+                          miss->reason);
     }
 }
 
@@ -187,7 +188,7 @@ static bool record_scan(struct scan *scan, const struct sti_record *record)
         return false;
     }
 
-    if (is_undecided) {
+    if (miss.part != NULL) {
         undecided_note(job, &miss);
     }
     if (has_row) {

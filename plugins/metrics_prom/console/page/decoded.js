@@ -18,7 +18,7 @@ export async function persist(request) {
     try {
       return await request();
     } catch (error) {
-      if (error.status !== 503 || ++failures > RETRIES) throw error;
+      if (++failures > retriesOf(error)) throw error;
     }
   }
 }

@@ -11,7 +11,7 @@ async function loadPiece(args, wanted) {
     try {
       return (await ask('record', args)).records[0]?.slice(2);
     } catch (error) {
-      if (error.status !== 503 || ++failures > 6 * RETRIES) throw error;
+      if (error.status !== 503 || ++failures > 30) throw error;
     }
   }
   throw new Error('The record was closed.');

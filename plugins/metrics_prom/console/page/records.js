@@ -3,7 +3,10 @@
 
 // ---- searching records ----
 
-const PAGE = 50 /* records */, REQUESTS = 4 /* at a time */, SEARCH_MS = 60000 /* then it pauses */, RETRIES = 5;
+const PAGE = 50 /* records */, REQUESTS = 4 /* at a time */, SEARCH_MS = 60000 /* then it pauses */;
+
+// How often a failed request is repeated, twice a second. A quota may refuse requests for ten seconds, and then ends.
+const retriesOf = ({status, message}) => status !== 503 ? 0 : /over (its|the) quota/.test(message) ? 60 : 5;
 const EXPORT_MAX = 100e6; // characters
 
 // One step of a search; see records.c. A node of version 0.6 ignores `since` and `until`.
@@ -89,7 +92,7 @@ class Search {
       for (const c of needed.sort((x, y) => x.steps - y.steps).slice(0, REQUESTS - running.size)) {
         const step = this.step(having(c, {busy: true, steps: c.steps + 1}), signal).then(() => { c.failures = 0; }, async error => {
           if (signal.aborted) return;
-          if (error.status === 503 && ++c.failures <= RETRIES) await sleep(500); // a quota, a new leader, or the object store
+          if (++c.failures <= retriesOf(error)) await sleep(500); // a quota, a new leader, or the object store
           else c.error = error.message;
         }).then(() => {
           c.busy = false;
