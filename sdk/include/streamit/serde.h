@@ -107,8 +107,8 @@ struct sti_serde_decode {
     struct sti_err err;
     int64_t next;             /* where to continue */
     uint32_t filter_position; /* of a mistake, in characters from 1 */
-    /* The records that the filter has not matched because they cannot be decoded, and the first of
-     * them. Tell the user, because they might have matched. */
+    /* The records that the filter could not read, because they cannot be decoded or are not JSON,
+     * and the first of them. Tell the user, because the verdict on them may be wrong. */
     uint32_t undecided_count;
     int64_t undecided_offset;
     struct sti_err undecided_err;
@@ -123,6 +123,7 @@ struct sti_serde_value {
     const char *message; /* the full name of a Protobuf message; NULL: the first of the schema */
     const char *json;
     size_t json_len;
+    const char *guid; /* as a UUID; it names the schema in place of `schema_id`. Or NULL */
 };
 
 struct sti_serde_encode {
@@ -149,9 +150,9 @@ struct sti_serde {
     struct sti_iface iface; /* id STI_SERDE_ID */
 
     int (*decode)(void *self, struct sti_serde_decode *call, struct sti_err *err);
-    /* The result for a value is a zero byte, the schema id, and the data. */
+    /* The result for a value is a zero byte and the schema id, or 1 and the GUID, and the data. */
     int (*encode)(void *self, struct sti_serde_encode *call, struct sti_err *err);
-    /* Describe the schema of each value, for a form. Only `schema_id` and `message` are read. The
+    /* Describe the schema of each value, for a form. `is_key` and `json` are not read. The
      * result is JSON. Protobuf has an item for `message`, and then for each message of the file:
      *
      *     {"format": "Protobuf", "messages": [{"name": "shop.Order", "outline": TEXT}, ...]} */
