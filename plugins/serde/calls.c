@@ -95,6 +95,7 @@ static int encode_body_write(const struct call *call, struct buffer *out, struct
 
         buffer_put(out, &(struct wire_value){value->schema_id, value->is_key},
                    sizeof(struct wire_value));
+        wire_put_text(out, value->guid);
         wire_put_text(out, value->message);
         wire_put_blob(out, len > 0 ? value->json : "", len);
     }

@@ -30,7 +30,8 @@ enum { WIRE_PART_BLOBS = 6 }; /* the pointers of struct sti_serde_part */
 enum wire_operation { WIRE_DECODE, WIRE_ENCODE, WIRE_DESCRIBE };
 
 /* The body to decode: the aborted transactions, blobs with the topic and the filter, the batches.
- * Otherwise, for each value from `from` on: struct wire_value, and blobs with its message and JSON. */
+ * Otherwise, for each value from `from` on: struct wire_value, and blobs with its GUID, message and
+ * JSON. */
 struct wire_request {
     uint64_t body_len, aborted_count;
     int64_t from, to, since_ms, until_ms;

@@ -5,6 +5,7 @@ import base64
 import json
 import subprocess
 import unittest
+import uuid
 
 import browser
 import cluster
@@ -73,6 +74,7 @@ class Resend(BrowserCase):
         self.check_bytes(keys)
         self.check_avro(keys)
         self.check_protobuf_and_json(keys)
+        self.check_schemas_in_headers(keys)
         self.assertEqual(keys.page.events("Runtime.exceptionThrown"), [])
 
     def check_shifting(self, keys):
@@ -218,6 +220,27 @@ class Resend(BrowserCase):
         self.replace(keys, "value", "a b", "a  c")
         keys.submit()
         self.assertEqual(self.last("t")[1], framed(schema_id, b'{"n":1.10,"id":18446744073709551616,"s":"a  c"}'))
+
+    def check_schemas_in_headers(self, keys):
+        schema_id = encode_examples.Protobuf(self.folder).register(self.registry)[0]
+        guid, name = uuid.UUID(int=0xAB), b"__value_schema_id"
+        self.registry.guids[str(guid)] = [schema_id]
+
+        # The record keeps its GUID and its nested message.
+        headers = [(name, b"\1" + guid.bytes + b"\4\2\0"), (b"h", b"1")]
+        self.edit(keys, at := self.store("t", None, b"\x0a\1k", headers))
+        self.assertNotIn("has none", keys.page.run("document.querySelector('dialog').innerText"))
+        self.replace(keys, "value", '"k"', '"K"')
+        self.assertIn("Sent to t", keys.submit())
+        self.assertEqual(self.last("t"), (None, b"\x0a\1K", headers))
+
+        # With another schema, the header names that one, and the value still has no prefix.
+        number = self.registry.register("t-value", {"schema": '"int"'})
+        self.store("t", None, framed(number, b"\2"))
+        self.edit(keys, at)
+        keys.fill(value_format="Avro", value="7")
+        self.assertIn("Sent to t", keys.submit())
+        self.assertEqual(self.last("t"), (None, b"\x0e", [(name, framed(number, b"")), headers[1]]))
 
     def test_with_logins(self):
         keys = self.start(secured=True)

@@ -306,6 +306,7 @@ static const struct action {
      console_encode,
      {{"name", REQUIRED, TEXT},
       {"id", REQUIRED, INT32_MAX},
+      {"guid", OPTIONAL, TEXT},
       {"message", OPTIONAL, TEXT},
       {"key", OPTIONAL, 1}}},
     {"topic_create",

@@ -113,6 +113,7 @@ static void value_begin(struct console_query *q, const char *topic, bool is_outl
 
     work->value = (struct sti_serde_value){.schema_id = (uint32_t)console_number(q, "id", 0),
                                            .is_key = console_number(q, "key", 0) != 0,
+                                           .guid = console_arg(q, "guid"),
                                            .message = console_arg(q, "message"),
                                            .json = (const char *)q->data,
                                            .json_len = q->data_len};

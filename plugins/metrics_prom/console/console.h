@@ -29,7 +29,7 @@
  *     record   topic, partition, offset,  a piece of the key, value and headers of one record
  *              pos, decode, schemas_of
  *     filter   topic, filter              nothing, or the mistake in a filter, see codecs.c
- *     outline  topic, id, message         the format of a schema, and its messages
+ *     outline  topic, id, guid, message   the format of a schema, and its messages
  *     schema   topic, id                  a schema from the registry, see schemas.c
  *     users    find                       the users
  *     acls     find                       the ACL rules

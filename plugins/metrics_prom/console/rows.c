@@ -83,12 +83,11 @@ static json_t *decoded_of(const struct sti_serde_part *part)
         return json_object();
     }
 
-    return json_pack("{s:s%,s:b,s:o,s:I,s:o,s:o,s:b,s:b}", "text", part->json,
-                     (size_t)part->json_len, "is_cut", part->json_len < part->whole_json_len,
-                     "format", console_text(part->format), "id", (json_int_t)part->schema_id,
-                     "guid", console_text(part->guid), "message", console_text(part->message),
-                     "is_in_header", (int)part->is_in_header, "lacks_names",
-                     (int)part->lacks_names);
+    return json_pack("{s:s%,s:b,s:o,s:I,s:o,s:o,s:b}", "text", part->json, (size_t)part->json_len,
+                     "is_cut", part->json_len < part->whole_json_len, "format",
+                     console_text(part->format), "id", (json_int_t)part->schema_id, "guid",
+                     console_text(part->guid), "message", console_text(part->message),
+                     "lacks_names", (int)part->lacks_names);
 }
 
 /* The worker states both lengths, so the bytes are read only as far as they are there. */

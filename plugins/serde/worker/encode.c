@@ -9,18 +9,17 @@ enum { OUTLINE_FIELDS_MAX = 50, OUTLINE_CHOICES_MAX = 4, MESSAGES_MAX = 50 };
 
 struct value {
     struct wire_value head;
-    const char *message, *text;
+    const char *guid, *message, *text;
     uint32_t text_len;
 };
 
 /* ---- encoding ------------------------------------------------------------------------------- */
 
-static int value_encode(const struct known_schema *schema, const struct value *given,
-                        struct buffer *out, struct sti_err *err)
+static int value_encode(const struct known_schema *schema, const struct sti_schema_id *id,
+                        const struct value *given, struct buffer *out, struct sti_err *err)
 {
     struct jtree tree = {0};
-    const struct serde_value value = {.id.number = given->head.schema_id,
-                                      .message = given->message};
+    const struct serde_value value = {.id = *id, .message = given->message};
 
     int rc =
         serde_encode_text(schema->parsed, &value, given->head.is_key ? SUBJECT_KEY : SUBJECT_VALUE,
@@ -165,13 +164,17 @@ static int value_serve(struct job *job, const struct value *value, struct buffer
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s", job->request.guilt.msg);
     }
 
-    const struct sti_schema_id id = {.number = value->head.schema_id};
+    struct sti_schema_id id = {.number = value->head.schema_id};
+    if (value->guid != NULL && !serde_guid_parse(value->guid, strlen(value->guid), &id)) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "the GUID of the schema is not a UUID");
+    }
+
     const struct known_schema *schema = job_schema(job, &id, false, err);
     if (schema == NULL) {
         return err->code;
     }
 
-    int rc = job->request.operation == WIRE_ENCODE ? value_encode(schema, value, out, err)
+    int rc = job->request.operation == WIRE_ENCODE ? value_encode(schema, &id, value, out, err)
                                                    : value_describe(schema, value, out, err);
     if (rc == STI_E_NO_MEMORY || out->failed) {
         worker_out_of_memory();
@@ -188,6 +191,7 @@ void job_encode(struct job *job)
         struct sti_err err = {0};
 
         (void)cursor_copy(&job->body, &value.head, sizeof value.head);
+        value.guid = wire_get_blob(&job->body, NULL);
         value.message = wire_get_blob(&job->body, NULL);
         value.text = wire_get_blob(&job->body, &value.text_len);
         job_announce(job, job->result.next);

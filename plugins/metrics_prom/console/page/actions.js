@@ -212,6 +212,9 @@ function partField(name) {
 
     isUnchanged: () => input.value === shown && (original.format === format.value || (original.isLarge && !input.disabled)),
 
+    // The encoder whose result data() is, if any.
+    encoder: () => input.isUnchanged() ? null : encoders.get(format.value),
+
     data() {
       if (input.isUnchanged()) return original.data;
       if (input.disabled || (isKey && !input.value)) return null;
@@ -237,14 +240,23 @@ const loadSchemas = async topic => (await loadModule('formats')).topicSchemas(to
 // `fields` are those for the key, the value and the headers. `isMeant(part, id, schemas)` is as for checkFitting.
 // @return the message for the user
 async function produce(topic, wanted, fields, isMeant) {
-  const [key, value, headers] = await Promise.all(fields.map(async one => one.data()));
+  const encoders = fields.slice(0, 2).map(one => one.encoder()), parts = await Promise.all(fields.map(async one => one.data()));
+  const headers = parts.pop(), {checkFitting, framedOf, idHeaderOf, splitFramed} = await loadModule('fitting');
+
+  // Consumers trust a header that names a schema, and then expect no prefix.
+  encoders.forEach((encoder, i) => {
+    const header = encoder && parts[i] && idHeaderOf(headers, fields[i].name);
+    if (header) [header[1], parts[i]] = splitFramed(parts[i], encoder.format);
+  });
+
+  const [key, value] = parts, record = {key, value, headers};
   const body = new Blob([key ?? '', value ?? '', ...headers.flat().flatMap(withLength)]);
   if (body.size > RECORD_MAX) throw new Error('The console sends records of at most 16 MiB. Use streamit produce.');
 
   // The topic may have got a schema since the dialog was opened. The form then offers it.
-  const [{checkFitting}, schemas] = await Promise.all([loadModule('fitting'), loadSchemas(topic)]);
+  const schemas = await loadSchemas(topic);
   for (const one of fields.slice(0, 2)) one.offer(schemas[one.name]?.encoders);
-  await checkFitting(topic, {key, value}, schemas, (part, id) => isMeant(part, id, schemas), state.page.closing.signal);
+  await checkFitting(topic, {key: framedOf(record, 'key'), value: framedOf(record, 'value')}, schemas, (part, id) => isMeant(part, id, schemas), state.page.closing.signal);
 
   const {partition, offset} = await act('produce', {name: topic, partition: wanted, key_len: key?.length, value_len: value?.length}, body);
   return [`Sent to ${topic}: `, link(`partition ${partition}, offset ${offset}`, {topic, partition, offset, open: 1})];
@@ -293,8 +305,7 @@ async function startEditing(input, data, attempts, closed) {
     try {
       const decoded = (await load())[input.name === 'key' ? 0 : 1];
       if (decoded.reason && !decoded.lacksRegistry) throw new Error(decoded.reason);
-      if (decoded.isInHeader) throw new Error('a header names its schema');
-      if (!decoded.id) break;
+      if (!decoded.id && !decoded.guid) break;
 
       const encoders = await encodersOf(topic, input.name, decoded, closed), isIndented = input.rows && decoded.text.length < EDITED_MAX / 4;
       const pieces = isIndented && formatted(decoded.text) || [decoded.text.replace(/[\r\n]/g, '')];
@@ -343,12 +354,14 @@ export const sendAgain = ({parts, ...place}) => dialog('Correct and send again',
   topic.oninput = key.oninput = () => { partition.value = topic.value === target.topic && key.isUnchanged() ? target.partition : ''; };
   partition.oninput = () => { key.oninput = null; };
 
+  const {framedOf, idHeaderOf, idOf} = await loadModule('fitting');
+
   // A bad record often lacks the schema that the consumers of its topic expect.
   topic.onchange = async () => {
     const name = topic.value.trim(), schemas = await loadSchemas(name);
     for (const one of [key, value]) one.offer(schemas[one.name]?.encoders);
 
-    const label = schemas.value?.encoders[0]?.label, isLacking = label && record.value && record.value[0] !== 0;
+    const label = schemas.value?.encoders[0]?.label, isLacking = label && record.value && record.value[0] !== 0 && !idHeaderOf(record.headers, 'value');
     if (name === topic.value.trim()) say(having(hint, {hidden: !isLacking}), `The topic ${name} has a schema, but this value has none. To encode JSON with it, choose "${label}".`);
   };
   await topic.onchange();
@@ -358,8 +371,8 @@ export const sendAgain = ({parts, ...place}) => dialog('Correct and send again',
       row(topic, partition), key.label, value.label, row(key.format, value.format), having(hint, {className: 'notice'}), headers.label],
     async submit() {
       // A record may go back to its own topic with the schema that it had there, or without one.
-      const name = topic.value.trim(), {idOf} = await loadModule('fitting');
-      const isAsBefore = (part, id) => name === target.topic && (!id || id === idOf(record[part]));
+      const name = topic.value.trim();
+      const isAsBefore = (part, id) => name === target.topic && (!id || id === idOf(framedOf(record, part)));
       return {message: await produce(name, partition.value, [key, value, headers], isAsBefore), keepsPage: true};
     }};
 });

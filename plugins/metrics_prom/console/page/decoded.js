@@ -1,6 +1,6 @@
 // Asks a node for decoded records. This module is loaded when a record has a schema, or a search has a filter.
 //
-// A decoded key or value is {text, format, id, message, caveat, isCut, isInHeader}, or {reason, lacksRegistry}, or {} if
+// A decoded key or value is {text, format, id, guid, message, caveat, isCut}, or {reason, lacksRegistry}, or {} if
 // there is nothing to decode. Its JSON stays a text, so that numbers keep their digits.
 
 function partOf({reason, lacks_registry: lacksRegistry, text, format, id, guid, message, ...more}) {
@@ -8,7 +8,7 @@ function partOf({reason, lacks_registry: lacksRegistry, text, format, id, guid, 
   if (!format) return {};
 
   const caveat = more.lacks_names ? 'The registry sends no descriptor, so fields have numbers and guessed types' : null;
-  return {text, id, message, caveat, isCut: more.is_cut, isInHeader: more.is_in_header,
+  return {text, id, guid, message, caveat, isCut: more.is_cut,
     format: format === 'integer' ? format : `${format}, schema ${guid || id}`};
 }
 

@@ -9,19 +9,20 @@ import {askSubjects} from './schemas.js';
 const RECENT_PARTITIONS = 4, RECENT_RECORDS = 20;
 const KEY = 0, VALUE = 1;
 
-async function encodeText(topic, part, id, message, text) {
-  const {hex: digits, reason} = await persist(() => act('encode', {name: topic, id, message, key: +(part === 'key')}, text));
+async function encodeText(topic, part, schema, message, text) {
+  const {hex: digits, reason} = await persist(() => act('encode', {name: topic, ...schema, message, key: +(part === 'key')}, text));
   if (!reason) return unhex(digits);
-  throw new Error(reason.startsWith(`the ${part} is not JSON`) ? capital(reason) : `The ${part} does not fit schema ${id}: ${reason.replace(`${part}: `, '')}`);
+  throw new Error(reason.startsWith(`the ${part} is not JSON`) ? capital(reason) : `The ${part} does not fit schema ${schema.guid ?? schema.id}: ${reason.replace(`${part}: `, '')}`);
 }
 
 // @return [{format, label, example, encode(text)}]. Protobuf has one for `message`, and then for each one of the file.
-export async function encodersOf(topic, part, {id, message}, closed) {
-  const {format, messages, reason} = await persist(() => ask('outline', {topic, id, message}, closed));
+export async function encodersOf(topic, part, {id, guid, message}, closed) {
+  const schema = guid ? {id, guid} : {id};
+  const {format, messages, reason} = await persist(() => ask('outline', {topic, ...schema, message}, closed));
   if (reason) throw new Error(reason);
 
-  return messages.map(({name, outline}) => ({format, label: `${format}, schema ${id}${name ? `, ${name}` : ''}`,
-    example: outline && visible(outline), encode: text => encodeText(topic, part, id, name, text)}));
+  return messages.map(({name, outline}) => ({format, label: `${format}, schema ${guid || id}${name ? `, ${name}` : ''}`,
+    example: outline && visible(outline), encode: text => encodeText(topic, part, schema, name, text)}));
 }
 
 // The last records of some partitions, newest first. A user who may only write gets none.
