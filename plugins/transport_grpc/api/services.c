@@ -14,14 +14,15 @@
 
 enum { SWEEP_US = 1000000, WAIT_SLICE_MS = 20 };
 
+uint64_t rpc_message_bytes_base(const struct rpc_conf *conf)
+{
+    return conf->max_message_bytes > 0 ? (uint64_t)conf->max_message_bytes : UINT64_C(16) << 20;
+}
+
 uint64_t rpc_message_bytes_max(const struct sti_host *host, const struct rpc_conf *conf)
 {
-    if (conf->max_message_bytes > 0) {
-        return (uint64_t)conf->max_message_bytes;
-    }
-
-    uint64_t part = host->node->memory_bytes_max / 32;
-    return MIN(MAX(part, UINT64_C(16) << 20), UINT64_C(100) << 20);
+    uint64_t part = conf->max_message_bytes > 0 ? 0 : host->node->memory_bytes_max / 32;
+    return MAX(MIN(part, UINT64_C(100) << 20), rpc_message_bytes_base(conf));
 }
 
 struct rpc_api *rpc_new(const struct sti_host *host, const struct rpc_conf *conf,

@@ -112,6 +112,8 @@ struct rpc_conf {
 /* The value of max_message_bytes. Where the memory allows, its default is that of the Kafka listener,
  * so that the mirror can copy whatever a Kafka client can produce. */
 uint64_t rpc_message_bytes_max(const struct sti_host *host, const struct rpc_conf *conf);
+/* The same, but with a default of 16 MiB. */
+uint64_t rpc_message_bytes_base(const struct rpc_conf *conf);
 
 /* Extra bytes that a message may have around batches of max_message_bytes. */
 #define RPC_MESSAGE_SLACK_BYTES (64u << 10)

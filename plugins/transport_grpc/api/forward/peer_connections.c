@@ -655,8 +655,11 @@ static void resource_pools_init(struct rpc_links *links)
     const struct sti_host *host = links->api->host;
     uint64_t bytes = pool_total(host, POOL_FORWARDED, conf->forwarded_bytes_max);
 
-    /* Also a node with little memory must be able to forward the largest requests. */
-    bytes = MAX(bytes, 4 * rpc_message_bytes_max(host, conf));
+    /* Also a node with little memory must be able to forward the largest requests. But a default
+     * that grows with the memory does not override a size that the operator has set. */
+    uint64_t largest = conf->forwarded_bytes_max >= 0 ? rpc_message_bytes_base(conf)
+                                                      : rpc_message_bytes_max(host, conf);
+    bytes = MAX(bytes, 4 * largest);
 
     pool_init_shared(&links->pools[CALLS], host,
                      &(struct pool_limits){.resource = "forwarded_calls",
@@ -669,8 +672,7 @@ static void resource_pools_init(struct rpc_links *links)
                               .what = "bytes of forwarded requests",
                               .total_option = "forwarded_bytes_max",
                               .total = bytes,
-                              .per_client = MAX(pool_client_limit(host, bytes),
-                                                2 * rpc_message_bytes_max(host, conf))});
+                              .per_client = MAX(pool_client_limit(host, bytes), 2 * largest)});
 }
 
 static int links_open(struct rpc_links *links, struct sti_err *err)

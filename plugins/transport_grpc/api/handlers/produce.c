@@ -119,9 +119,8 @@ int rpc_produce_encode(struct rpc_call *rpc, struct net_arena *arena, struct rpc
     }
 
     /* Encoding costs far more than passing a batch on, so its default does not grow with memory. */
-    int64_t max = api->conf->max_message_bytes > 0 ? api->conf->max_message_bytes : 16 << 20;
-    int rc = rpc_records_encode(arena, produce, (uint64_t)max, sti_now_ms(api->host), batches,
-                                &copied, err);
+    int rc = rpc_records_encode(arena, produce, rpc_message_bytes_base(api->conf),
+                                sti_now_ms(api->host), batches, &copied, err);
     sti_metric_add(api->copied_bytes, copied);
     return rc;
 }
