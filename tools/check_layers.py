@@ -101,7 +101,6 @@ FOLDER_ORDER = {
         "http2",
         "peer",
         "metadata_log",
-       
         "objects",
         "https",
     ],

@@ -266,7 +266,7 @@ void mqtt_hub_post(struct hub *hub);
 /* True if a time has come. Otherwise a step follows then. @thread the strand, in a step */
 bool mqtt_hub_is_due(struct hub *hub, uint64_t due_us);
 /* The client of a link, which is opened if necessary; NULL after an error. @thread the strand */
-struct sti_gateway_client *mqtt_hub_client(struct hub *hub, int link, struct sti_err *err);
+struct sti_gateway_client *mqtt_hub_client(struct hub *hub, int index, struct sti_err *err);
 /* Wake a connection after the next sync or write, or within a second. */
 void mqtt_hub_await(struct subscriber *subscriber);
 void mqtt_hub_wake_waiters(struct hub *hub);

@@ -1,5 +1,5 @@
 #!/usr/bin/env tests/python
-"""What the registry accepts as Protobuf, the command reads and writes as Google's library and Confluent's clients do."""
+"""The command reads and writes what the registry accepts as Protobuf, as Google's and Confluent's code does."""
 
 import base64
 import itertools

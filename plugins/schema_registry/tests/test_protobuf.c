@@ -148,7 +148,7 @@ static void test_invalid_schemas_are_refused_with_their_place(void **state)
         {P3 "import 'a.proto'; message M { A a = 1; }", "the import 'a.proto' has no reference"},
         {P3 "import 'a.proto';", "the import 'a.proto' has no reference"},
         {P3 "import 'google/protobuf/timestmp.proto';", "timestmp.proto' has no reference"},
-        {P3 "import 'confluent/x.proto'; message M { strng a = 1; }", "'strng' is not defined"},
+        {P3 "import 'confluent/x.proto'; message M { Unknown a = 1; }", "'Unknown' is not defined"},
         {P3 "import 'google/type/color.proto'; import 'google/type/x.proto';", "has no reference"},
         {P3 "import 'child.proto';", "the import 'child.proto' has no reference"},
         {"// new\nedition = '2023'; message M {}", "editions are not supported"},
