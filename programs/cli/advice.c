@@ -184,7 +184,7 @@ const struct advice advice[] = {
      "the topics."},
     {"forwarder_schema_waits", true, "The later records of this partition wait.",
      "Check the forwarder's options `registry` and `registry_credentials`, and the subject at the "
-     "centre. See \"Schemas\" in docs/guides/remote-site.md."},
+     "centre. See \"Records with IDs of a registry\" in docs/guides/remote-site.md."},
     {"forwarder_origins_failed", true, "The centre needs these origins to drop duplicates.",
      "Remove the cause, such as a full disk or a deny rule. The forwarder keeps trying."},
     {"forwarder_records_lost", true, "The centre does not get these records.",
