@@ -1,8 +1,17 @@
 cmake_minimum_required(VERSION 3.25)
 project(streamit VERSION 0.6.0 DESCRIPTION "A distributed commit log" LANGUAGES C)
 
-list(APPEND CMAKE_MODULE_PATH "${CMAKE_CURRENT_SOURCE_DIR}/cmake")
+list(PREPEND CMAKE_MODULE_PATH "${CMAKE_CURRENT_SOURCE_DIR}/cmake")
 include(streamit)
+
+# As a part of another project, StreamIt is only libstreamit: the target streamit::client. These folders then return
+# when they have defined what it needs.
+if(NOT PROJECT_IS_TOP_LEVEL)
+  foreach(folder sdk lib proto client)
+    add_subdirectory(${folder})
+  endforeach()
+  return()
+endif()
 
 enable_testing()
 

@@ -21,16 +21,18 @@ set(CMAKE_C_STANDARD_REQUIRED ON)
 set(CMAKE_C_EXTENSIONS ON)
 set(CMAKE_C_VISIBILITY_PRESET hidden)
 set(CMAKE_POSITION_INDEPENDENT_CODE ON)
-set(CMAKE_EXPORT_COMPILE_COMMANDS ON)
 set(CMAKE_C_FLAGS_RELWITHDEBINFO "-O2 -g")
 
-set(CMAKE_RUNTIME_OUTPUT_DIRECTORY "${CMAKE_BINARY_DIR}/bin")
-set(CMAKE_LIBRARY_OUTPUT_DIRECTORY "${CMAKE_BINARY_DIR}/lib")
-set(STREAMIT_PLUGIN_DIR "${CMAKE_BINARY_DIR}/lib/streamit")
-set(STREAMIT_TEST_DIR "${CMAKE_BINARY_DIR}/tests")
+set(CMAKE_RUNTIME_OUTPUT_DIRECTORY "${PROJECT_BINARY_DIR}/bin")
+set(CMAKE_LIBRARY_OUTPUT_DIRECTORY "${PROJECT_BINARY_DIR}/lib")
+set(STREAMIT_PLUGIN_DIR "${PROJECT_BINARY_DIR}/lib/streamit")
+set(STREAMIT_TEST_DIR "${PROJECT_BINARY_DIR}/tests")
 
-# The programs look for plugins in ../lib/streamit, also where the system's libraries are in lib64.
-set(CMAKE_INSTALL_LIBDIR lib)
+if(PROJECT_IS_TOP_LEVEL)
+  set(CMAKE_EXPORT_COMPILE_COMMANDS ON)
+  # The programs look for plugins in ../lib/streamit, also where the system's libraries are in lib64.
+  set(CMAKE_INSTALL_LIBDIR lib)
+endif()
 include(GNUInstallDirs)
 # From the folder of the pkg-config files to the prefix.
 file(RELATIVE_PATH STREAMIT_PC_TO_PREFIX "/prefix/${CMAKE_INSTALL_LIBDIR}/pkgconfig" "/prefix")
@@ -129,4 +131,6 @@ function(streamit_plugin name)
   install(TARGETS ${name} LIBRARY DESTINATION "${CMAKE_INSTALL_LIBDIR}/streamit")
 endfunction()
 
-include(tests)
+if(PROJECT_IS_TOP_LEVEL)
+  include(tests)
+endif()

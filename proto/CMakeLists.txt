@@ -18,6 +18,9 @@ function(streamit_protobuf_c target)
 endfunction()
 
 streamit_protobuf_c(streamit_proto streamit/v1/streamit.proto)
+if(NOT PROJECT_IS_TOP_LEVEL)
+  return()
+endif()
 # For whoever generates a client: docs/guides/applications.md.
 install(DIRECTORY streamit/v1 DESTINATION "${CMAKE_INSTALL_DATADIR}/streamit/proto/streamit" FILES_MATCHING PATTERN "*.proto")
 install(DIRECTORY grpc DESTINATION "${CMAKE_INSTALL_DATADIR}/streamit/proto" FILES_MATCHING PATTERN "*.proto")
