@@ -96,6 +96,10 @@ if [ $format = wheel ]; then
     exit
 fi
 
+# The loader does not search the archive's folder, so a program that is linked with its libraries must name it.
+# shellcheck disable=SC2016 # pkg-config expands it
+sed -i 's|^Libs: |&-Wl,-rpath,${libdir} |' "$top/lib/pkgconfig/streamit.pc" "$top/lib/pkgconfig/streamit-batch.pc"
+
 glibc=$(for_binaries readelf --version-info | sed -n 's/.*Name: GLIBC_\([0-9.]\{3,\}\) .*/\1/p' | sort -V | tail -n 1)
 system=$(sed -n 's/^PRETTY_NAME="\(.*\)"/\1/p' /etc/os-release)
 sed "s|@VERSION@|$version|; s|@GLIBC@|$glibc|; s|@SYSTEM@|$system|" "$root/deploy/archive/README.md.in" > "$top/README.md"

@@ -13,6 +13,7 @@ import sys
 import unittest
 
 import containers
+import guides
 import harness
 import shipped_plugins
 from wheels import make_wheel
@@ -92,6 +93,14 @@ def run_archive(root):
 
 
 class Unpacked(harness.TestCase):
+    def run_linked_program(self, top, node):
+        """Build the program of the client's guide with the archive's library, and return its output."""
+        query = ["env", f"PKG_CONFIG_PATH={top}/lib/pkgconfig", "pkg-config", "--cflags", "--libs", "streamit"]
+        flags = shlex.split(subprocess.check_output(query, text=True))
+        program = guides.block("client.md", "c").encode()
+        subprocess.run(["cc", "-o", self.path("orders"), "-x", "c", "-", *flags], input=program, check=True)
+        return subprocess.check_output([self.path("orders"), node.server], env={})
+
     def test_it_is_complete(self):
         top = self.path("any folder")
         os.mkdir(top)
@@ -125,6 +134,7 @@ class Unpacked(harness.TestCase):
         node = self.node(config=f"{top}/etc/standalone.cfg")
         node.daemon = f"{top}/bin/streamitd"
         containers.sh(f"{top}/bin/streamit", "--server", node.start().server, "topic", "create", "--name", "t")
+        self.assertEqual(self.run_linked_program(top, node).count(b"orders-0@"), 10)
         self.assertEqual(node.stop(), 0)
 
         dev = [f"{top}/bin/streamit", "dev", "--nodes=3", "--kafka-port=0", "--interactive"]
