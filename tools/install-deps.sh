@@ -3,6 +3,7 @@
 #
 #   tools/install-deps.sh PURPOSE...        tools/packages.txt lists the purposes, such as build and test
 #   tools/install-deps.sh --print PURPOSE... print the packages of a purpose, install nothing
+#   tools/install-deps.sh --missing PURPOSE... print only those that are missing or too old
 #
 # Runs on a bare Debian or Ubuntu: needs /bin/sh, apt and dpkg only. When nothing is missing it is one dpkg-query.
 # A package from another suite (PACKAGE/SUITE in the list) is installed from there by name, because apt prefers the
@@ -13,13 +14,15 @@
 set -eu
 
 here=$(CDPATH='' cd -- "$(dirname -- "$0")" && pwd)
-print_only=no
-if [ "${1:-}" = --print ]; then
-    print_only=yes
+mode=install
+case ${1:-} in
+--print | --missing)
+    mode=${1#--}
     shift
-fi
+    ;;
+esac
 if [ $# -eq 0 ]; then
-    echo "usage: tools/install-deps.sh [--print] PURPOSE...    (see tools/packages.txt)" >&2
+    echo "usage: tools/install-deps.sh [--print | --missing] PURPOSE...    (see tools/packages.txt)" >&2
     exit 2
 fi
 
@@ -54,7 +57,7 @@ for purpose in "$@"; do
     fi
 done
 
-if [ "$print_only" = yes ]; then
+if [ "$mode" = print ]; then
     for package in $wanted; do
         echo "$package"
     done
@@ -113,6 +116,10 @@ for package in $wanted; do
     fi
 done
 if [ -z "$missing" ]; then
+    exit 0
+fi
+if [ "$mode" = missing ]; then
+    echo "${missing# }"
     exit 0
 fi
 

@@ -57,6 +57,11 @@ streamit = streamit._fixtures
 """
 
 
+def description(version: str) -> dict[str, str]:
+    """The files of the folder .dist-info that do not depend on the build, as {name: text}."""
+    return {"METADATA": METADATA.format(version=version), "entry_points.txt": ENTRY_POINTS}
+
+
 def readelf(top, option, names):
     return subprocess.check_output(["readelf", option, *names], cwd=top, text=True)
 
@@ -118,9 +123,8 @@ def main(top, version, folder):
 
     info = f"streamit-{version}.dist-info"
     files |= {f"{info}/{name}": content for name, content in notices(top, version, binaries).items()}
-    files[f"{info}/METADATA"] = METADATA.format(version=version).encode()
+    files |= {f"{info}/{name}": text.encode() for name, text in description(version).items()}
     files[f"{info}/WHEEL"] = WHEEL.format(tag=tag).encode()
-    files[f"{info}/entry_points.txt"] = ENTRY_POINTS.encode()
 
     # `pip install streamit-*.whl` fails if it finds two versions.
     for old in folder.glob("streamit-*.whl"):

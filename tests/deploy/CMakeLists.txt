@@ -3,6 +3,9 @@ streamit_scripts(deploy alerts monitoring LABELS integration deploy release)
 streamit_scripts(deploy compose LABELS integration deploy release)
 streamit_test(deploy_archive LABELS integration deploy release COMMAND test_archive.py Unpacked)
 streamit_test(deploy_wheel LABELS integration deploy release COMMAND test_wheel.py Installed)
+streamit_test(deploy_from_url LABELS integration deploy release COMMAND test_from_url.py CMake Pip)
+# This compiles all programs again.
+streamit_test(deploy_pip_builds LABELS integration deploy release extra TIMEOUT 3600 COMMAND test_from_url.py PipBuilds)
 # These download from PyPI and conda-forge.
 streamit_test(deploy_wheel_new_user LABELS integration deploy release extra COMMAND test_wheel.py NewUser)
 streamit_test(deploy_old_glibc LABELS integration deploy release extra COMMAND test_archive.py OldGlibc)
