@@ -7,5 +7,5 @@ if(transport_http IN_LIST STREAMIT_LEFT_OUT)
   return()
 endif()
 
-streamit_plugin(transport_http plugin.c exchange.c linger.c publisher.c request.c session.c worker.c
+streamit_plugin(transport_http plugin.c exchange.c linger.c publisher.c request.c session.c stream.c worker.c
   LINK lib_httpd lib_net Threads::Threads)

@@ -1,7 +1,9 @@
 /* exchange.c -- a request as libmicrohttpd sees it: headers, login, body and response.
  *
- *     HEADERS ---> LOGIN ---> BODY ---> HANDLER ---> DONE ---> SENDING
+ *     HEADERS ---> LOGIN ---> BODY ---> HANDLER ---> DONE
  *        '-----------'---------'-- a refusal ---------^
+ *
+ * The response leaves in DONE. Only a stream begins earlier; see stream.c.
  *
  * The login comes before a large body, so a stranger cannot make the node keep one. A connection is
  * suspended while it waits for a password's check or for its handler.
@@ -60,18 +62,21 @@ static void on_watch_due(struct http_alarm *alarm)
                                            request->client->fd, ends_by_itself ? 0 : EPOLLRDHUP);
 }
 
-static void suspend(struct http_request *request)
+void http_exchange_suspend(struct http_request *request)
 {
-    struct http_listener *listener = listener_of(request);
-
-    expect(request, HTTPD_SERVER);
     MHD_suspend_connection(request->connection);
     request->is_suspended = true;
     if (!list_is_linked(&request->in_waiting)) {
-        list_push_back(&listener->waiting, &request->in_waiting);
+        list_push_back(&listener_of(request)->waiting, &request->in_waiting);
     }
+}
+
+static void suspend(struct http_request *request)
+{
+    expect(request, HTTPD_SERVER);
+    http_exchange_suspend(request);
     request->watch_alarm.ring = on_watch_due;
-    http_alarm_set(listener, HTTP_ALARM_WATCH, &request->watch_alarm, WATCH_AFTER_MS);
+    http_alarm_set(listener_of(request), HTTP_ALARM_WATCH, &request->watch_alarm, WATCH_AFTER_MS);
 }
 
 void http_exchange_resume(struct http_request *request)
@@ -151,8 +156,7 @@ static void headers_copy(struct http_request *request, const char *method)
     request->api.headers = fields;
     request->api.header_count = copy.count;
     request->api.listener = text_copy(&copy, instance, strlen(instance));
-    request->api.method =
-        strcmp(method, "HEAD") == 0 ? "GET" : text_copy(&copy, method, strlen(method));
+    request->api.method = request->is_head ? "GET" : text_copy(&copy, method, strlen(method));
 }
 
 static void refuse_too_large(struct http_request *request)
@@ -329,7 +333,8 @@ static void cors_add(const struct http_request *request, struct MHD_Response *re
     free(names.data);
 }
 
-static void headers_add(const struct http_request *request, struct MHD_Response *response)
+static void headers_add(const struct http_request *request, int status,
+                        struct MHD_Response *response)
 {
     const struct sti_host *host = request->job.listener->host;
     char seconds[16], cluster_id[STI_CLUSTER_ID_LEN + 1];
@@ -345,10 +350,9 @@ static void headers_add(const struct http_request *request, struct MHD_Response 
         pos += strlen(name) + strlen(value) + 2;
     }
 
-    if (request->status == MHD_HTTP_UNAUTHORIZED) {
+    if (status == MHD_HTTP_UNAUTHORIZED) {
         add(response, MHD_HTTP_HEADER_WWW_AUTHENTICATE, HTTPD_CHALLENGE);
-    } else if (request->status == MHD_HTTP_TOO_MANY_REQUESTS ||
-               request->status == MHD_HTTP_SERVICE_UNAVAILABLE) {
+    } else if (status == MHD_HTTP_TOO_MANY_REQUESTS || status == MHD_HTTP_SERVICE_UNAVAILABLE) {
         (void)snprintf(seconds, sizeof seconds, "%u",
                        (unsigned)MAX(howmany((uint64_t)request->retry_after_ms, 1000), 1));
         add(response, MHD_HTTP_HEADER_RETRY_AFTER, seconds);
@@ -385,27 +389,31 @@ static enum MHD_Result respond(struct http_request *request)
 {
     struct http_listener *listener = listener_of(request);
     const struct buffer *body = &request->response;
+    bool is_stream = request->stream.is_begun;
+    int status = is_stream ? MHD_HTTP_OK : request->status;
     struct MHD_Response *response;
 
     /* Without a status, the client has gone. A daemon that is stopping may ask twice. */
-    if (request->status == 0 || request->phase == HTTP_SENDING || body->failed ||
+    if (status == 0 || request->is_queued || (!is_stream && body->failed) ||
         request->headers.failed) {
         return MHD_NO;
     }
 
-    if (body->len > BLOCK_BYTES) {
+    if (is_stream) {
+        response = http_stream_response(request);
+    } else if (body->len > BLOCK_BYTES) {
         response =
             MHD_create_response_from_callback(body->len, BLOCK_BYTES, on_block, request, NULL);
     } else {
         response = MHD_create_response_from_buffer(body->len, body->data, MHD_RESPMEM_PERSISTENT);
     }
     if (response != NULL) {
-        headers_add(request, response);
+        headers_add(request, status, response);
     }
 
-    request->phase = HTTP_SENDING;
-    count_response(request, request->status, body->len);
-    return httpd_send(&listener->http, request->connection, (unsigned)request->status, response);
+    request->is_queued = true;
+    count_response(request, status, is_stream ? 0 : body->len);
+    return httpd_send(&listener->http, request->connection, (unsigned)status, response);
 }
 
 /* Tell a client that its request is incomplete. libmicrohttpd is about to close the connection
@@ -539,6 +547,11 @@ static bool head_handle(struct http_request *request)
     return true;
 }
 
+static bool has_response(const struct http_request *request)
+{
+    return request->phase == HTTP_DONE || request->stream.is_begun;
+}
+
 /* Handle a request that has arrived completely.
  * @return true if it has its response. @locks listener->mu held */
 static bool whole_handle(struct http_request *request)
@@ -569,11 +582,11 @@ static bool whole_handle(struct http_request *request)
         request->api.body_len = request->body.len;
     }
 
-    http_jobs_collect(true);
+    http_jobs_collect(listener);
     http_request_dispatch(request);
-    http_jobs_collect(false);
+    http_jobs_collect(NULL);
 
-    bool is_done = request->phase == HTTP_DONE;
+    bool is_done = has_response(request);
     if (is_done || request->unpublished == 0) {
         http_jobs_hand_on(listener);
     }
@@ -591,17 +604,17 @@ static bool return_handle(struct http_request *request)
 
     /* An append that ends at once wakes its client again, and the second round takes that job. */
     if (request->unpublished > 0) {
-        http_jobs_collect(true);
+        http_jobs_collect(listener);
         http_jobs_run(listener);
         http_jobs_run(listener);
-        http_jobs_collect(false);
+        http_jobs_collect(NULL);
         http_jobs_hand_on(listener);
     }
 
-    if (request->phase != HTTP_DONE) {
+    if (!has_response(request)) {
         suspend(request);
     }
-    return request->phase == HTTP_DONE;
+    return has_response(request);
 }
 
 static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, const char *url,
@@ -610,7 +623,7 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
 {
     struct http_listener *listener = arg;
     struct http_request *request = *context;
-    (void)url, (void)version;
+    (void)url;
 
     if (*len > 0) {
         body_add(request, data, *len);
@@ -619,13 +632,15 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
     }
 
     if (request->header_memory == NULL) {
+        request->is_head = strcmp(method, MHD_HTTP_METHOD_HEAD) == 0;
+        request->takes_chunks = strcmp(version, MHD_HTTP_VERSION_1_0) != 0;
         httpd_head_read(connection, method, &request->head);
         headers_copy(request, method);
         headers_check(request);
     }
 
     bool must_respond = true;
-    pthread_mutex_lock(&listener->mu);
+    http_lock(listener);
     if (request->phase <= HTTP_LOGIN) {
         must_respond = head_handle(request);
     } else if (request->phase == HTTP_BODY) {
@@ -650,7 +665,7 @@ static void on_completed(void *arg, struct MHD_Connection *connection, void **co
     }
     *context = NULL;
 
-    pthread_mutex_lock(&listener->mu);
+    http_lock(listener);
     bool has_ended = how == MHD_REQUEST_TERMINATED_READ_ERROR ||
                      how == MHD_REQUEST_TERMINATED_CLIENT_ABORT || request->client->is_late;
     if (has_ended && request->phase <= HTTP_BODY) {
@@ -676,6 +691,7 @@ static void on_completed(void *arg, struct MHD_Connection *connection, void **co
 
     free(request->headers.data);
     free(request->response.data);
+    free(request->stream.chunk.data);
     http_request_unref(request);
 }
 

@@ -10,7 +10,7 @@
  * Calls of the handler only change fields; http_request_settle acts on them afterwards. So no
  * callback runs inside another one.
  *
- * Locks: listener->mu > the handler's locks > request->mu > worker.mu. Other threads of the handler
+ * Locks: listener->gate > listener->mu > the handler's locks > request->mu > worker.mu. Other threads of the handler
  * never take listener->mu, so they may respond while they hold a lock that the callbacks take.
  */
 #ifndef STREAMIT_TRANSPORT_HTTP_LISTENER_H
@@ -102,11 +102,12 @@ struct http_listener {
     struct net_watchdog watchdog; /* callbacks hold `mu`, so they share one slot */
     atomic_int port;              /* 0: it does not listen yet */
 
+    pthread_mutex_t gate; /* held while waiting for `mu`; see http_lock */
     pthread_mutex_t mu;
     struct http_worker worker;
     struct hash_table sessions;   /* those that new requests may join */
     struct hash_table publishers; /* by session and topic */
-    struct list waiting;          /* the requests that wait for a login or the handler */
+    struct list waiting;          /* for a login, the handler, or the reader of a stream */
     struct list lingering;        /* see linger.c */
     uint32_t lingering_count;
     bool is_draining, is_stopping;
@@ -135,8 +136,21 @@ enum http_phase {
     HTTP_LOGIN,
     HTTP_BODY,
     HTTP_HANDLER, /* between the callbacks `request` and `closed` */
-    HTTP_DONE,    /* it has a response, or its client has gone */
-    HTTP_SENDING
+    HTTP_DONE     /* it has a response, or its client has gone */
+};
+
+/* The body of a response that is sent bit by bit. Its request has the status 0 while it is open,
+ * 200 after a regular end, and any other after a failure. */
+struct http_stream {
+    bool is_begun;            /* it is set with request->mu held too */
+    atomic_bool is_held_back; /* `write` has returned false, so `writable` is due */
+    bool has_started;         /* the head is sent */
+    bool has_socket;          /* stream.c writes to the suspended connection */
+    bool is_full;             /* the socket has no room for the rest of `chunk` */
+    bool is_cut;              /* nothing more can be sent */
+    struct buffer chunk;
+    size_t sent_len;    /* of `chunk` */
+    size_t payload_len; /* the handler's bytes in it */
 };
 
 struct http_request {
@@ -157,6 +171,9 @@ struct http_request {
     struct buffer body;
     bool is_dispatched;     /* the handler has got it */
     bool is_answered_early; /* the response does not wait for the body */
+    bool is_head;
+    bool takes_chunks; /* it is not of HTTP/1.0 */
+    bool is_queued;    /* libmicrohttpd has its response */
 
     /* What it waits for. */
     struct list_node in_waiting, in_session;
@@ -170,6 +187,8 @@ struct http_request {
     bool has_subscribed;
     struct sti_err read_error; /* for `unsubscribed`, which is due unless the code is STI_OK */
     uint32_t retry_after_ms;
+    atomic_bool is_woken; /* `woken` is due */
+    struct http_stream stream;
 
     /* The response, and what other threads of the handler touch. @locks mu until `is_closed` */
     pthread_mutex_t mu;
@@ -178,7 +197,7 @@ struct http_request {
     _Atomic int status;     /* 0: no response yet. It may be read without the lock */
     const char *broken;     /* a rule that the handler has broken, or NULL */
     struct buffer headers;  /* names and values, each with its zero */
-    struct buffer response; /* the body */
+    struct buffer response; /* the body; of a stream, what is in no chunk yet */
     struct pool_account *account;
     uint64_t charged_bytes;
 
@@ -187,6 +206,8 @@ struct http_request {
 
 /* ---- worker.c; @locks listener->mu held, unless stated otherwise */
 
+/* Take listener->mu. A thread that has just released it cannot pass one that waits. @locks none */
+void http_lock(struct http_listener *listener);
 /* Start the thread, and end it after it has run all jobs. @locks none */
 int http_worker_start(struct http_listener *listener, struct sti_err *err);
 void http_worker_stop(struct http_listener *listener);
@@ -195,9 +216,9 @@ void http_job_post(void *job);
 void http_job_cancel(struct http_job *job);
 /* Run the jobs that are queued, on this thread. */
 void http_jobs_run(struct http_listener *listener);
-/* While a thread collects, the jobs that it posts do not wake the worker. Afterwards it must run
- * them, or call http_jobs_hand_on, which wakes the worker if a job is queued. */
-void http_jobs_collect(bool collects);
+/* While a thread collects, the jobs that it posts do not wake this listener's worker. NULL ends that.
+ * Afterwards it must run them, or call http_jobs_hand_on, which wakes the worker if a job is queued. */
+void http_jobs_collect(const struct http_listener *listener);
 void http_jobs_hand_on(struct http_listener *listener);
 /* Set or move an alarm. To cancel it, remove its node. */
 void http_alarm_set(struct http_listener *listener, enum http_alarm_kind kind,
@@ -211,6 +232,9 @@ void http_watch_end(struct http_listener *listener, int fd);
 
 extern const struct httpd_callbacks http_callbacks;
 
+/* Suspend the connection of a request, inside a callback of libmicrohttpd.
+ * @locks listener->mu held */
+void http_exchange_suspend(struct http_request *request);
 /* End the wait of a request, and resume its connection. @locks listener->mu held */
 void http_exchange_resume(struct http_request *request);
 
@@ -229,10 +253,24 @@ void http_request_dispatch(struct http_request *request);
 /* Run the callback `published`, and drop the record's reference. */
 void http_request_published(struct http_request *request, uint64_t tag, int32_t partition,
                             int64_t offset, const struct sti_err *err);
-/* Close a request that has its response or can never get one. Never inside a callback. */
+/* Close a request that has its response or can never get one. Never inside a callback. An open
+ * stream sends what is written. */
 void http_request_settle(struct http_request *request);
 /* End all that a request waits for, run `closed`, and resume its connection. May be called again. */
 void http_request_close(struct http_request *request);
+
+/* ---- stream.c; @locks listener->mu held. */
+
+/* Create the response of a stream. @return NULL if memory has run out */
+struct MHD_Response *http_stream_response(struct http_request *request);
+/* Send what is written, if the socket has room. After the end, resume the connection. */
+void http_stream_send(struct http_request *request);
+/* True, once, if `write` has returned false and everything is sent since then. */
+bool http_stream_take_room(struct http_request *request);
+/* End a stream in the listener's name. Its client has a short time to read the rest. */
+void http_stream_end(struct http_request *request);
+/* End a stream now, and drop the rest. */
+void http_stream_cut(struct http_request *request);
 
 /* ---- session.c; @locks listener->mu held */
 
@@ -243,7 +281,7 @@ struct http_session *http_session_join(struct http_listener *listener,
 /* Open a further client of the gateway with the login of a session that has an account.
  * @return as sti_gateway.open_sibling; STI_E_UNAVAILABLE (the listener is stopping) */
 int http_session_open(const struct http_session *session,
-                      const struct sti_gateway_callbacks *callbacks, struct http_job *job,
+                      const struct sti_gateway_callbacks *callbacks, void *user,
                       struct sti_gateway_client **out, struct sti_err *err);
 /* Drop a reference. The worker frees the session after the last one. */
 void http_session_unref(struct http_session *session);

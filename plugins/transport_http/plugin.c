@@ -27,6 +27,7 @@ static void destroy(void *self)
     net_watchdog_fini(&listener->watchdog);
     pthread_mutex_destroy(&listener->worker.mu);
     pthread_mutex_destroy(&listener->mu);
+    pthread_mutex_destroy(&listener->gate);
     free(listener);
 }
 
@@ -77,6 +78,7 @@ static int create(const struct sti_host *host, const void *options, void **self,
     listener->host = host;
     listener->conf = conf;
     host->random(host->ctx, listener->secret, sizeof listener->secret);
+    pthread_mutex_init(&listener->gate, NULL);
     pthread_mutex_init(&listener->mu, NULL);
     pthread_mutex_init(&listener->worker.mu, NULL);
     net_memory_init(&listener->memory, host, conf->memory_bytes_max);
@@ -230,14 +232,20 @@ static int reload(void *self, const void *conf, struct sti_err *err)
     return tls_reload(listener->tls, &((const struct http_conf *)conf)->tls, err);
 }
 
-/* Take listener->mu, unless a callback of the handler keeps it past the deadline.
+/* As http_lock, unless a callback of the handler keeps it past the deadline.
  * @return STI_OK, STI_E_TIMED_OUT */
 static int lock_in_time(struct http_listener *listener, uint32_t deadline_ms, struct sti_err *err)
 {
     int64_t until_ms = sti_now_ms(listener->host) + MAX(deadline_ms, (uint32_t)LOCK_MS_MIN);
     const struct timespec until = {.tv_sec = until_ms / 1000, .tv_nsec = until_ms % 1000 * 1000000};
 
-    if (pthread_mutex_timedlock(&listener->mu, &until) != 0) {
+    int failed = pthread_mutex_timedlock(&listener->gate, &until);
+    if (failed == 0) {
+        failed = pthread_mutex_timedlock(&listener->mu, &until);
+        pthread_mutex_unlock(&listener->gate);
+    }
+
+    if (failed != 0) {
         return sti_err_set(err, STI_E_TIMED_OUT, "a callback of %s has not returned",
                            listener->conf->handler);
     }
@@ -255,11 +263,13 @@ static int drain(void *self, uint32_t deadline_ms, struct sti_err *err)
         return rc;
     }
 
-    /* A long poll ends now, and its client asks the successor or another node. */
+    /* A long poll or a stream ends now, and its client asks the successor or another node. */
     listener->is_draining = true;
     listener->http.handing_over = true;
-    LIST_FOR_EACH (request, &listener->waiting, struct http_request, in_waiting) {
-        if (list_is_linked(&request->timer.node)) {
+    LIST_FOR_EACH_SAFE (request, &listener->waiting, struct http_request, in_waiting) {
+        if (request->stream.is_begun) {
+            http_stream_end(request);
+        } else if (list_is_linked(&request->timer.node)) {
             http_alarm_set(listener, HTTP_ALARM_TIMER, &request->timer, 0);
         }
     }
@@ -282,8 +292,12 @@ static void requests_abort(struct http_listener *listener)
 
     while ((request = LIST_OBJECT(list_first(&listener->waiting), struct http_request,
                                   in_waiting)) != NULL) {
-        http_request_refuse_for(request, &why);
-        http_request_close(request);
+        if (request->stream.is_begun) {
+            http_stream_cut(request);
+        } else {
+            http_request_refuse_for(request, &why);
+            http_request_close(request);
+        }
     }
 }
 
@@ -403,7 +417,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .magic = STI_PLUGIN_MAGIC,
     .struct_size = sizeof(struct sti_plugin),
     .abi_major = STI_ABI_MAJOR,
-    .abi_minor = 4,
+    .abi_minor = 5,
     .flags = STI_PLUGIN_RESIDENT | STI_PLUGIN_LIVE,
     .name = "transport_http",
     .version = "0.6.0",

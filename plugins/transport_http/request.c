@@ -8,8 +8,9 @@
 #include "listener.h"
 
 enum {
-    HEADER_BYTES_MAX = 4096, /* they share the memory of the connection with the request's */
-    DRAIN_TIMER_MS = 10      /* the longest timer of a listener that is stopping */
+    HEADER_BYTES_MAX = 4096,     /* they share the memory of the connection with the request's */
+    UNREAD_BYTES_MAX = 64 << 10, /* of a stream, before its handler must wait */
+    DRAIN_TIMER_MS = 10          /* the longest timer of a listener that is stopping */
 };
 
 /* The request whose callback runs on this thread, or NULL. */
@@ -19,7 +20,7 @@ static _Thread_local const struct http_request *current;
 #define CALL(request, slot, ...)                                                                   \
     do {                                                                                           \
         struct http_listener *listener_ = (request)->job.listener;                                 \
-        if (listener_->handler->slot != NULL) {                                                    \
+        if (STI_IFACE_HAS(listener_->handler, slot)) {                                             \
             STI_ASSERT(current == NULL);                                                           \
             current = (request);                                                                   \
             net_watchdog_enter(&listener_->watchdog, 0);                                           \
@@ -74,9 +75,15 @@ static void body_put(struct http_request *request, const void *data, size_t len)
     request->charged_bytes += len;
 }
 
-/* Replace the body by an error. @locks request->mu held */
+/* Replace the body by an error. A stream can only break off. @locks request->mu held */
 static void error_put(struct http_request *request, int status, int error_code, const char *message)
 {
+    if (request->stream.is_begun) {
+        request->status = status;
+        settle_later(request);
+        return;
+    }
+
     free(request->response.data);
     request->response = (struct buffer){0};
     httpd_put_error(&request->response, error_code, message);
@@ -100,6 +107,21 @@ static void rule_broken(struct http_request *request, const char *rule)
         error_put(request, 500, 500, "the handler of this port has failed: see the node's log");
         pthread_mutex_unlock(&request->mu);
     }
+}
+
+/* As response_lock, for a call that changes the head of the response. */
+static bool head_lock(struct http_request *request)
+{
+    if (!response_lock(request)) {
+        return false;
+    }
+    if (!request->stream.is_begun) {
+        return true;
+    }
+
+    pthread_mutex_unlock(&request->mu);
+    rule_broken(request, "`respond`, `add_header` or `begin_stream` was called for a stream");
+    return false;
 }
 
 static void api_fail(const struct sti_http_request *api, int status, int error_code,
@@ -148,7 +170,7 @@ static void api_respond(const struct sti_http_request *api, int status, const ch
         rule_broken(request, "the content type of `respond` has a line break");
         return;
     }
-    if (!response_lock(request)) {
+    if (!head_lock(request)) {
         return;
     }
 
@@ -180,7 +202,7 @@ static void api_add_header(const struct sti_http_request *api, const char *name,
         rule_broken(request, "`add_header` has got a line break, or a name that is not allowed");
         return;
     }
-    if (!response_lock(request)) {
+    if (!head_lock(request)) {
         return;
     }
 
@@ -204,9 +226,18 @@ static bool api_write(const struct sti_http_request *api, const void *data, size
     }
 
     body_put(request, data, len);
-    bool has_room = request->response.len <= HTTP_SMALL_BYTES || !pool_is_crowded(request->account);
+    uint64_t unread = request->charged_bytes - request->body.len;
+    bool has_room = unread <= HTTP_SMALL_BYTES || !pool_is_crowded(request->account);
     if (!has_room) {
         (void)pool_report(request->account, POOL_OVER_CLIENT);
+    }
+
+    if (request->stream.is_begun) {
+        has_room = has_room && unread < UNREAD_BYTES_MAX;
+        settle_later(request);
+    }
+    if (!has_room) {
+        request->stream.is_held_back = true;
     }
     pthread_mutex_unlock(&request->mu);
     return has_room;
@@ -264,6 +295,17 @@ static void api_set_timer(const struct sti_http_request *api, uint32_t delay_ms)
     }
 }
 
+static void api_wake(const struct sti_http_request *api)
+{
+    struct http_request *request = request_of(api);
+
+    if (response_lock(request)) {
+        request->is_woken = true;
+        http_job_post(&request->job);
+        pthread_mutex_unlock(&request->mu);
+    }
+}
+
 static void on_timer(struct http_alarm *alarm)
 {
     struct http_request *request = STI_CONTAINER_OF(alarm, struct http_request, timer);
@@ -274,7 +316,64 @@ static void on_timer(struct http_alarm *alarm)
     http_request_settle(request);
 }
 
+/* ---- streams --------------------------------------------------------------------------------- */
+
+static void api_begin_stream(const struct sti_http_request *api, const char *content_type)
+{
+    struct http_request *request = request_of(api);
+
+    if (content_type != NULL && !httpd_may_add_header("Content-Type", content_type)) {
+        rule_broken(request, "the content type of `begin_stream` has a line break");
+        return;
+    }
+    if (!may_call(request) || !head_lock(request)) {
+        return;
+    }
+
+    if (content_type != NULL) {
+        header_put(request, MHD_HTTP_HEADER_CONTENT_TYPE, content_type);
+    }
+    request->stream.is_begun = true;
+    if (request->is_head) {
+        request->status = MHD_HTTP_OK;
+    }
+    pthread_mutex_unlock(&request->mu);
+}
+
+static void api_end_stream(const struct sti_http_request *api)
+{
+    struct http_request *request = request_of(api);
+
+    if (!response_lock(request)) {
+        return;
+    }
+
+    bool is_stream = request->stream.is_begun;
+    if (is_stream) {
+        request->status = MHD_HTTP_OK;
+        settle_later(request);
+    }
+    pthread_mutex_unlock(&request->mu);
+
+    if (!is_stream) {
+        rule_broken(request, "`end_stream` was called without `begin_stream`");
+    }
+}
+
 /* ---- acting as the client -------------------------------------------------------------------- */
+
+static int api_open_client(const struct sti_http_request *api,
+                           const struct sti_gateway_callbacks *callbacks, void *user,
+                           struct sti_gateway_client **out, struct sti_err *err)
+{
+    struct http_request *request = request_of(api);
+
+    if (!may_call(request)) {
+        *out = NULL;
+        return sti_err_set(err, STI_E_UNAVAILABLE, "the request has ended");
+    }
+    return http_session_open(request->session, callbacks, user, out, err);
+}
 
 static void api_publish(const struct sti_http_request *api,
                         const struct sti_gateway_message *message, uint64_t tag)
@@ -352,7 +451,7 @@ static void on_record(void *user, uint64_t tag, const char *topic, int32_t parti
     if (is_reading(request)) {
         CALL(request, record, &request->api, topic, partition, record);
     }
-    if (!is_reading(request)) {
+    if (!is_reading(request) || (request->stream.is_begun && request->stream.is_held_back)) {
         request->job.listener->gateway->pause(request->reader);
     }
 }
@@ -473,11 +572,16 @@ void http_request_close(struct http_request *request)
 
     if (request->broken != NULL) {
         sti_log(listener->host, STI_LOG_ERROR, "http_handler_failed",
-                "an HTTP handler has broken a rule of streamit.http, so its client gets 500",
+                "an HTTP handler has broken a rule of streamit.http, so its request fails",
                 STI_F_STR("handler", listener->conf->handler), STI_F_STR("rule", request->broken),
                 STI_F_STR("method", request->api.method), STI_F_STR("path", request->api.path));
     }
-    http_exchange_resume(request);
+
+    if (request->stream.has_socket) {
+        http_stream_send(request);
+    } else {
+        http_exchange_resume(request);
+    }
 }
 
 void http_request_settle(struct http_request *request)
@@ -489,8 +593,8 @@ void http_request_settle(struct http_request *request)
         read_error_report(request);
     }
 
-    bool waits =
-        request->unpublished > 0 || request->reader != NULL || list_is_linked(&request->timer.node);
+    bool waits = request->stream.is_begun || request->unpublished > 0 || request->reader != NULL ||
+                 list_is_linked(&request->timer.node);
     if (!waits && request->status == 0) {
         pthread_mutex_lock(&request->mu);
         bool is_held = request->holds > 0;
@@ -503,6 +607,10 @@ void http_request_settle(struct http_request *request)
 
     if (request->status != 0) {
         http_request_close(request);
+    } else if (request->stream.has_socket) {
+        http_stream_send(request);
+    } else if (request->stream.is_begun) {
+        http_exchange_resume(request); /* to send the head */
     }
 }
 
@@ -510,6 +618,15 @@ static void run(struct http_job *job)
 {
     struct http_request *request = STI_CONTAINER_OF(job, struct http_request, job);
 
+    if (is_open(request) && http_stream_take_room(request)) {
+        if (request->reader != NULL) {
+            job->listener->gateway->resume(request->reader);
+        }
+        CALL(request, writable, &request->api);
+    }
+    if (is_open(request) && atomic_exchange(&request->is_woken, false)) {
+        CALL(request, woken, &request->api);
+    }
     if (request->reader != NULL) {
         job->listener->gateway->poll(request->reader);
     }
@@ -543,7 +660,11 @@ struct http_request *http_request_new(struct http_listener *listener, const char
                                              .publish = api_publish,
                                              .subscribe = api_subscribe,
                                              .sync = api_sync,
-                                             .position = api_position};
+                                             .position = api_position,
+                                             .wake = api_wake,
+                                             .open_client = api_open_client,
+                                             .begin_stream = api_begin_stream,
+                                             .end_stream = api_end_stream};
     request->target_error = httpd_parse_target(target, &request->api, &request->target_memory);
 
     request->refs = 1;

@@ -2,8 +2,8 @@
  *
  * HTTP sends credentials with each request, and checking a password takes milliseconds. So requests
  * with the same credentials and client address share one client of the gateway. The gateway checks
- * that login each second, as for a connection, and a session that it revokes ends at once. After a
- * minute, new requests log in again. A failed login is never remembered.
+ * that login each second, as for a connection, and a session that it revokes ends at once, with its
+ * streams. After a minute, new requests log in again. A failed login is never remembered.
  *
  * The table holds no secret, only a digest of 128 bits whose key is random.
  */
@@ -142,6 +142,15 @@ static void on_ended(void *user, int status, const struct sti_err *err)
     (void)sti_err_set(&session->end, status, "%s", err->msg);
     retire(session);
     waiters_resume(session);
+    if (session->account == NULL) {
+        return;
+    }
+
+    LIST_FOR_EACH_SAFE (request, &session->job.listener->waiting, struct http_request, in_waiting) {
+        if (request->session == session && request->stream.is_begun) {
+            http_stream_end(request);
+        }
+    }
 }
 
 struct http_session *http_session_join(struct http_listener *listener,
@@ -182,7 +191,7 @@ struct http_session *http_session_join(struct http_listener *listener,
 }
 
 int http_session_open(const struct http_session *session,
-                      const struct sti_gateway_callbacks *callbacks, struct http_job *job,
+                      const struct sti_gateway_callbacks *callbacks, void *user,
                       struct sti_gateway_client **out, struct sti_err *err)
 {
     const struct http_listener *listener = session->job.listener;
@@ -191,5 +200,5 @@ int http_session_open(const struct http_session *session,
     if (listener->is_stopping) {
         return sti_err_set(err, STI_E_UNAVAILABLE, HTTP_STOPPING);
     }
-    return listener->gateway->open_sibling(session->client, callbacks, job, out, err);
+    return listener->gateway->open_sibling(session->client, callbacks, user, out, err);
 }

@@ -9,10 +9,14 @@
 
 #include "listener.h"
 
-enum { EVENTS_MAX = 64 };
+enum {
+    EVENTS_MAX = 64,
+    TURN_JOBS = 32 /* after so many, the worker lets the other thread have the lock */
+};
 
-/* True while the jobs that this thread posts do not wake the worker. */
-static _Thread_local bool is_collecting;
+/* The listener whose worker is not woken by the jobs that this thread posts, or NULL. A handler with
+ * two listeners posts jobs to the other one too. */
+static _Thread_local const struct http_listener *collecting;
 
 /* @locks worker->mu held, which this releases */
 static void wake_and_unlock(struct http_worker *worker)
@@ -22,6 +26,13 @@ static void wake_and_unlock(struct http_worker *worker)
         (void)eventfd_write(worker->wake_fd, 1);
     }
     pthread_mutex_unlock(&worker->mu);
+}
+
+void http_lock(struct http_listener *listener)
+{
+    pthread_mutex_lock(&listener->gate);
+    pthread_mutex_lock(&listener->mu);
+    pthread_mutex_unlock(&listener->gate);
 }
 
 /* ---- jobs ------------------------------------------------------------------------------------ */
@@ -36,16 +47,16 @@ void http_job_post(void *job)
         list_push_back(&worker->jobs, &posted->node);
     }
 
-    if (is_collecting) {
+    if (collecting == posted->listener) {
         pthread_mutex_unlock(&worker->mu);
     } else {
         wake_and_unlock(worker);
     }
 }
 
-void http_jobs_collect(bool collects)
+void http_jobs_collect(const struct http_listener *listener)
 {
-    is_collecting = collects;
+    collecting = listener;
 }
 
 void http_jobs_hand_on(struct http_listener *listener)
@@ -70,20 +81,32 @@ void http_job_cancel(struct http_job *job)
 }
 
 /* A job that posts itself again waits for the next call, or it could keep the lock forever. */
-void http_jobs_run(struct http_listener *listener)
+static void jobs_run(struct http_listener *listener, bool takes_turns)
 {
     struct http_worker *worker = &listener->worker;
     struct list round = {0};
     struct http_job *job;
+    uint32_t count = 0;
 
     pthread_mutex_lock(&worker->mu);
     list_move_all(&round, &worker->jobs);
     while ((job = LIST_OBJECT(list_pop_front(&round), struct http_job, node)) != NULL) {
         pthread_mutex_unlock(&worker->mu);
         job->run(job);
+
+        /* One record can give a thousand streams a job each. New requests must not wait for all. */
+        if (takes_turns && ++count % TURN_JOBS == 0) {
+            pthread_mutex_unlock(&listener->mu);
+            http_lock(listener);
+        }
         pthread_mutex_lock(&worker->mu);
     }
     pthread_mutex_unlock(&worker->mu);
+}
+
+void http_jobs_run(struct http_listener *listener)
+{
+    jobs_run(listener, false);
 }
 
 /* ---- alarms and sockets ---------------------------------------------------------------------- */
@@ -203,7 +226,7 @@ static void *worker_main(void *arg)
 
         pthread_mutex_unlock(&listener->mu);
         int count = epoll_wait(worker->epoll_fd, events, 2, timeout_ms);
-        pthread_mutex_lock(&listener->mu);
+        http_lock(listener);
 
         pthread_mutex_lock(&worker->mu);
         worker->is_asleep = false;
@@ -214,7 +237,7 @@ static void *worker_main(void *arg)
             watches_run(worker);
         }
 
-        http_jobs_run(listener);
+        jobs_run(listener, true);
         alarms_ring(worker, sti_now_us(listener->host));
     }
     pthread_mutex_unlock(&listener->mu);

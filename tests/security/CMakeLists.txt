@@ -19,6 +19,8 @@ if(NOT transport_http IN_LIST STREAMIT_LEFT_OUT)
     COMMAND test_http_listener.py Logins Load)
   streamit_test(security_http_listener_hang LABELS integration security release COMMAND test_http_listener.py Hang
     Load.test_waiting_and_slow_clients_hold_no_thread)
+  streamit_test(security_http_streams LABELS integration security threads COMMAND test_http_streams.py Bytes Clients)
+  streamit_test(security_http_streams_logins LABELS integration security slow COMMAND test_http_streams.py Logins)
   streamit_scripts(security http_hosts LABELS integration security)
   streamit_test(security_http_listener_browser LABELS integration security slow COMMAND test_http_listener.py WebPages)
 endif()

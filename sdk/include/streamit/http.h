@@ -108,7 +108,7 @@ struct sti_http_request {
      * thread.
      * @return false if the client has used its share of memory, or has 64 KiB of a stream to read.
      * The bytes are added all the same, but the handler should respond with what it has. A stream
-     * should wait for `writable` */
+     * should wait for `writable`, as its subscription does */
     bool (*write)(const struct sti_http_request *request, const void *data, size_t len);
 
     /* ---- waiting */

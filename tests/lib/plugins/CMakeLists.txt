@@ -1,10 +1,11 @@
 # Plugins that only tests load; never installed.
-foreach(name auth_list http_probe moody own_socket protocol_hangs replication_short tickets validator_crash validator_gate)
+foreach(name auth_list http_probe http_streamer moody own_socket protocol_hangs replication_short tickets validator_crash validator_gate)
   streamit_module(${name} ${name}.c)
   target_link_libraries(${name} PRIVATE streamit_flags streamit_sdk lib_base)
   set_target_properties(${name} PROPERTIES PREFIX "" LIBRARY_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}/plugins")
 endforeach()
 target_link_libraries(http_probe PRIVATE streamit_engine Threads::Threads)
+target_link_libraries(http_streamer PRIVATE Threads::Threads)
 target_link_libraries(tickets PRIVATE streamit_engine)
 target_link_libraries(validator_crash PRIVATE streamit_batch)
 target_compile_definitions(replication_short PRIVATE ENGINE="${STREAMIT_PLUGIN_DIR}/replication_isr.so")
