@@ -1,10 +1,12 @@
-/* plugin.c -- http_records: its options, its paths, and its descriptor. */
+/* plugin.c -- http_records: its options, its paths, and its lifecycle. */
 #include "records.h"
+#include "streamit/alloc.h"
 #include "streamit/option_row.h"
 
 #define CONF struct records_conf
 
 enum { TOPIC_NAME_MAX = 249 }; /* as in Kafka */
+enum { REGISTRY_WAIT_US = 10 * 1000 * 1000 };
 
 static const struct sti_option *const options[] = {
     STI_OPTION_INT(CONF, "records_max", records_max, "10000", 1, 1000000, NULL,
@@ -82,6 +84,118 @@ static const struct sti_http handler = {.iface = STI_HTTP_IFACE,
                                         .synced = records_read_synced,
                                         .unsubscribed = records_read_failed};
 
-STI_HTTP_PLUGIN("http_records", "0.6.0", "Apache-2.0",
-                "Writes and reads records over HTTP, for curl, webhooks and REST proxy clients.",
-                handler, options, sizeof(struct records_conf));
+/* ---- work on other threads ------------------------------------------------------------------- */
+
+void records_call_begin(const struct sti_http_request *request, struct sti_request *client)
+{
+    struct records_plugin *plugin = records_plugin_of(request);
+    uint64_t now_us = sti_now_us(plugin->host);
+
+    *client = (struct sti_request){.struct_size = sizeof *client,
+                                   .principal = request->principal,
+                                   .client_id = "",
+                                   .peer = request->peer,
+                                   .listener = request->listener,
+                                   .trace_id = "",
+                                   .received_us = now_us,
+                                   .deadline_us = now_us + REGISTRY_WAIT_US};
+    request->hold(request);
+
+    pthread_mutex_lock(&plugin->mu);
+    plugin->call_count++;
+    pthread_mutex_unlock(&plugin->mu);
+}
+
+void records_call_end(const struct sti_http_request *request)
+{
+    struct records_plugin *plugin = records_plugin_of(request);
+
+    request->release(request);
+
+    pthread_mutex_lock(&plugin->mu);
+    if (--plugin->call_count == 0) {
+        pthread_cond_signal(&plugin->quiet);
+    }
+    pthread_mutex_unlock(&plugin->mu);
+}
+
+/* ---- lifecycle ------------------------------------------------------------------------------- */
+
+static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
+{
+    struct records_plugin *plugin = *self = sti_xcalloc(1, sizeof *plugin);
+    (void)err;
+
+    plugin->host = host;
+    plugin->conf = conf;
+    pthread_mutex_init(&plugin->mu, NULL);
+    pthread_cond_init(&plugin->quiet, NULL);
+    return STI_OK;
+}
+
+static int start(void *self, struct sti_err *err)
+{
+    struct records_plugin *plugin = self;
+    const struct sti_host *host = plugin->host;
+
+    int rc = host->bind(host->ctx, STI_SERDE_ID, NULL, STI_SERDE_MAJOR, STI_SERDE_MINOR,
+                        &plugin->serde, err);
+    if (rc != STI_OK && rc != STI_E_NOT_FOUND) {
+        return rc;
+    }
+    return host->bind(host->ctx, STI_GATEWAY_ID, NULL, STI_GATEWAY_MAJOR, 2, &plugin->gateway, err);
+}
+
+/* The listeners have stopped, so the calls that remain are cancelled, and end soon. */
+static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
+{
+    struct records_plugin *plugin = self;
+    (void)deadline_ms, (void)err;
+
+    pthread_mutex_lock(&plugin->mu);
+    while (plugin->call_count > 0) {
+        pthread_cond_wait(&plugin->quiet, &plugin->mu);
+    }
+    pthread_mutex_unlock(&plugin->mu);
+    return STI_OK;
+}
+
+static void destroy(void *self)
+{
+    struct records_plugin *plugin = self;
+
+    pthread_cond_destroy(&plugin->quiet);
+    pthread_mutex_destroy(&plugin->mu);
+    free(plugin);
+}
+
+static const struct sti_lifecycle life = {
+    .struct_size = sizeof life, .create = create, .start = start, .stop = stop, .destroy = destroy};
+
+static const struct sti_requirement needs_gateway = {.struct_size = sizeof needs_gateway,
+                                                     .major = STI_GATEWAY_MAJOR,
+                                                     .minor = 2,
+                                                     .iface = STI_GATEWAY_ID};
+static const struct sti_requirement needs_serde = {.struct_size = sizeof needs_serde,
+                                                   .major = STI_SERDE_MAJOR,
+                                                   .minor = STI_SERDE_MINOR,
+                                                   .iface = STI_SERDE_ID,
+                                                   .flags = STI_NEED_OPTIONAL};
+static const struct sti_requirement *const needs[] = {&needs_gateway, &needs_serde, NULL};
+static const struct sti_iface *const provides[] = {&handler.iface, NULL};
+
+STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
+    .magic = STI_PLUGIN_MAGIC,
+    .struct_size = sizeof(struct sti_plugin),
+    .abi_major = STI_ABI_MAJOR,
+    .abi_minor = 5,
+    .flags = STI_PLUGIN_LIVE,
+    .name = "http_records",
+    .version = "0.6.0",
+    .license = "Apache-2.0",
+    .summary = "Writes and reads records over HTTP, for curl, webhooks and REST proxy clients.",
+    .options = options,
+    .conf_size = sizeof(struct records_conf),
+    .provides = provides,
+    .needs = needs,
+    .life = &life};

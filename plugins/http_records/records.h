@@ -3,12 +3,15 @@
  * plugin.c routes a request to produce.c or read.c. request.c reads its parameters and media types,
  * and envelope.c the body of the REST proxy's call, with json_in.c. json_out.c writes responses.
  *
- * Requests share only the constant options, so there is no lock.
+ * Requests share only struct records_plugin.
  */
 #ifndef STREAMIT_HTTP_RECORDS_H
 #define STREAMIT_HTTP_RECORDS_H
 
+#include <pthread.h>
+
 #include "streamit/http.h"
+#include "streamit/serde.h"
 
 #define RECORDS_JSON "application/json"
 
@@ -16,6 +19,18 @@ struct records_conf {
     int64_t records_max;
     int64_t response_bytes_max;
     int64_t wait_ms_max;
+};
+
+/* sti_http_request.self. All but the count of calls is constant after `start`. */
+struct records_plugin {
+    const struct sti_host *host;
+    const struct records_conf *conf;
+    struct sti_binding gateway;
+    struct sti_binding serde; /* its vtable is NULL if the node does not have that plugin */
+
+    pthread_mutex_t mu;
+    pthread_cond_t quiet;
+    size_t call_count; /* see records_call_begin */
 };
 
 /* Borrowed text, which does not end with a zero. */
@@ -53,10 +68,24 @@ static inline struct records_state *records_state_of(const struct sti_http_reque
     return request->state;
 }
 
-static inline const struct records_conf *records_conf_of(const struct sti_http_request *request)
+static inline struct records_plugin *records_plugin_of(const struct sti_http_request *request)
 {
     return request->self;
 }
+
+static inline const struct records_conf *records_conf_of(const struct sti_http_request *request)
+{
+    return records_plugin_of(request)->conf;
+}
+
+/* ---- plugin.c ---- */
+
+/* Hold a request for work on another thread, such as a call of streamit.serde. The plugin's `stop`
+ * waits for it. Call this inside a callback.
+ * @param client  out: the request's client, for that interface; it points into the request */
+void records_call_begin(const struct sti_http_request *request, struct sti_request *client);
+/* End that hold, which may free the request. Any thread. */
+void records_call_end(const struct sti_http_request *request);
 
 /* ---- produce.c and read.c: the slots of struct sti_http ---- */
 
