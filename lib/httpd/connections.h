@@ -53,7 +53,7 @@ struct httpd_connection {
     char peer[HTTPD_PEER_SIZE];
     atomic_bool is_late; /* it has missed the timeout of HTTPD_INPUT */
 
-    bool has_request; /* belongs to httpd.c */
+    bool has_request, is_oversized; /* they belong to httpd.c */
     struct list_node node;
     enum httpd_expected expected;
     uint64_t since_us;            /* its last progress */

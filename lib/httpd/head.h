@@ -23,8 +23,15 @@ struct httpd_head {
 
     bool has_framing;    /* it has Content-Length or Transfer-Encoding */
     uint64_t body_len;   /* as declared; HTTPD_CHUNKED if it is not known */
-    const char *refusal; /* NULL, or why the request must get status 400 */
+    const char *refusal; /* NULL, or why the request must be refused */
+    bool is_too_large;   /* that is the reason */
 };
+
+/* The status for `refusal`. */
+static inline unsigned httpd_refusal_status(const struct httpd_head *head)
+{
+    return head->is_too_large ? 431 : 400;
+}
 
 /* Note one header. `head` starts zeroed. */
 void httpd_head_add(struct httpd_head *head, const char *name, const char *value);

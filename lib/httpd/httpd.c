@@ -4,6 +4,8 @@
 #include <arpa/inet.h>
 #include <netinet/tcp.h>
 #include <string.h>
+#include <strings.h>
+#include <sys/param.h>
 #include <unistd.h>
 
 #include "acceptor.h"
@@ -11,10 +13,57 @@
 #include "lib/base/listen.h"
 
 enum {
-    MEMORY_PER_CONNECTION = 16 * 1024, /* request line, headers and the head of the response */
+    MEMORY_PER_CONNECTION = 32 * 1024, /* request line, headers and the head of the response */
     UNSENT_BYTES = 64 * 1024, /* in the kernel; they are charged to nobody, and outlast a cut */
     CLOSING = 64              /* connections that were cut and are not closed yet */
 };
+
+/* ---- the size of a head -------------------------------------------------------------------- */
+
+/* libmicrohttpd has one pool for a connection. It holds the input, a list of the headers, parameters
+ * and cookies, a copy of the cookies, and at last the head of the response. If that does not fit,
+ * the connection is closed after the request has had its effect. So we refuse a request unless it
+ * leaves room, even if the client has already sent its next one. */
+enum {
+    RESPONSE_HEAD_BYTES = 5 * 1024,
+    READ_AHEAD_BYTES = 3 * 1024, /* beyond a head that is larger than half of the pool */
+    ENTRY_BYTES = 64             /* in the list */
+};
+
+#define TOO_LARGE "the headers are larger than 24 KiB, or the cookies than 10 KiB"
+
+/* Add what a value needs beside the input. Trailers are input that arrives later. */
+static enum MHD_Result on_entry(void *arg, enum MHD_ValueKind kind, const char *name,
+                                size_t name_len, const char *value, size_t value_len)
+{
+    bool is_cookies = kind == MHD_HEADER_KIND && name_len == 6 && strcasecmp(name, "Cookie") == 0;
+    (void)value;
+
+    *(size_t *)arg += ENTRY_BYTES;
+    *(size_t *)arg += is_cookies || kind == MHD_FOOTER_KIND ? name_len + value_len : 0;
+    return MHD_YES;
+}
+
+static bool leaves_room(struct MHD_Connection *connection)
+{
+    const enum MHD_ValueKind kinds =
+        MHD_HEADER_KIND | MHD_COOKIE_KIND | MHD_GET_ARGUMENT_KIND | MHD_FOOTER_KIND;
+    const union MHD_ConnectionInfo *info =
+        MHD_get_connection_info(connection, MHD_CONNECTION_INFO_REQUEST_HEADER_SIZE);
+
+    size_t used = MAX(info->header_size + READ_AHEAD_BYTES, (size_t)MEMORY_PER_CONNECTION / 2);
+    (void)MHD_get_connection_values_n(connection, kinds, on_entry, &used);
+    return used + RESPONSE_HEAD_BYTES <= MEMORY_PER_CONNECTION;
+}
+
+/* For a request that has not even left room for its refusal. */
+static void too_large_send(struct MHD_Connection *connection)
+{
+    static const char text[] = "HTTP/1.1 431 Request Header Fields Too Large\r\n"
+                               "Connection: close\r\nContent-Type: application/json\r\n\r\n"
+                               "{\"error_code\":431,\"message\":\"" TOO_LARGE "\"}\n";
+    httpd_send_last(connection, text, sizeof text - 1);
+}
 
 /* ---- connections and requests -------------------------------------------------------------- */
 
@@ -89,7 +138,12 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
     bool is_new = !client->has_request;
     if (is_new) {
         client->has_request = true;
+        client->is_oversized = !leaves_room(connection);
         server->active++;
+    } else if (MHD_get_connection_values(connection, MHD_FOOTER_KIND, NULL, NULL) > 0 &&
+               !leaves_room(connection)) {
+        client->is_oversized = true;
+        return MHD_NO;
     }
 
     if (client->tls != NULL && is_new && !session_admits(connection, client->tls)) {
@@ -109,11 +163,15 @@ static void on_completed(void *arg, struct MHD_Connection *connection, void **co
     struct httpd *server = arg;
     struct httpd_connection *client = httpd_connection_of(connection);
 
+    if (client != NULL && client->is_oversized && how == MHD_REQUEST_TERMINATED_WITH_ERROR) {
+        too_large_send(connection);
+    }
+
     server->conf.callbacks.completed(server->conf.arg, connection, context, how);
     httpd_connection_expect(&server->connections, client, HTTPD_NOTHING);
 
     if (client != NULL && client->has_request) {
-        client->has_request = false;
+        client->has_request = client->is_oversized = false;
         server->active--;
     }
 }
@@ -322,4 +380,9 @@ void httpd_head_read(struct MHD_Connection *connection, const char *method, stru
         (struct httpd_head){.is_read = strcmp(method, "GET") == 0 || strcmp(method, "HEAD") == 0,
                             .is_local = httpd_is_loopback(from)};
     (void)MHD_get_connection_values(connection, MHD_HEADER_KIND, on_header, head);
+
+    if (httpd_connection_of(connection)->is_oversized) {
+        head->refusal = TOO_LARGE;
+        head->is_too_large = true;
+    }
 }

@@ -383,7 +383,7 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
     struct httpd_head head;
     httpd_head_read(connection, method, &head);
     if (request == NULL && head.refusal != NULL) {
-        return send_error(server, connection, MHD_HTTP_BAD_REQUEST, head.refusal);
+        return send_error(server, connection, httpd_refusal_status(&head), head.refusal);
     }
 
     const char *posted = posted_query(server, method, url);

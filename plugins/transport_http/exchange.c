@@ -179,7 +179,7 @@ static void headers_check(struct http_request *request)
 
     request->sender = httpd_sender_of(head, &listener->conf->origins);
     if (head->refusal != NULL) {
-        http_request_refuse(request, MHD_HTTP_BAD_REQUEST, "%s", head->refusal);
+        http_request_refuse(request, (int)httpd_refusal_status(head), "%s", head->refusal);
     } else if (request->sender == HTTPD_FROM_FOREIGN) {
         http_request_refuse(
             request, MHD_HTTP_FORBIDDEN,
