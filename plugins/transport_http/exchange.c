@@ -666,7 +666,7 @@ static void on_completed(void *arg, struct MHD_Connection *connection, void **co
 
     http_request_close(request);
     if (request->account != NULL) {
-        pool_give(request->account, request->charged_bytes);
+        pool_give(request->account, request->charged_bytes + request->handler_bytes);
         pool_close(request->account);
     }
     if (request->session != NULL) {

@@ -155,6 +155,7 @@ struct http_request {
     struct httpd_head head; /* its strings belong to the connection */
     enum httpd_sender sender;
     struct buffer body;
+    size_t handler_bytes;   /* of `charge`; callbacks change it */
     bool is_dispatched;     /* the handler has got it */
     bool is_answered_early; /* the response does not wait for the body */
 

@@ -274,6 +274,28 @@ static void on_timer(struct http_alarm *alarm)
     http_request_settle(request);
 }
 
+static int api_charge(const struct sti_http_request *api, size_t len, struct sti_err *err)
+{
+    struct http_request *request = request_of(api);
+    size_t old = request->handler_bytes;
+
+    if (!may_call(request)) {
+        return STI_OK;
+    }
+    if (len > old && len > HTTP_SMALL_BYTES) {
+        enum pool_verdict verdict =
+            pool_check(request->account, len - old, request->body.len + old);
+        if (verdict != POOL_OK) {
+            return pool_refusal(request->account, verdict, STI_E_THROTTLED, err);
+        }
+    }
+
+    pool_give(request->account, old);
+    pool_force(request->account, len);
+    request->handler_bytes = len;
+    return STI_OK;
+}
+
 /* ---- acting as the client -------------------------------------------------------------------- */
 
 static void api_publish(const struct sti_http_request *api,
@@ -533,6 +555,7 @@ struct http_request *http_request_new(struct http_listener *listener, const char
                                              .state = request->state,
                                              .peer = request->peer,
                                              .body = "",
+                                             .charge = api_charge,
                                              .respond = api_respond,
                                              .fail = api_fail,
                                              .add_header = api_add_header,
@@ -544,6 +567,7 @@ struct http_request *http_request_new(struct http_listener *listener, const char
                                              .subscribe = api_subscribe,
                                              .sync = api_sync,
                                              .position = api_position};
+    request->api.body_len_max = (size_t)listener->conf->max_message_bytes;
     request->target_error = httpd_parse_target(target, &request->api, &request->target_memory);
 
     request->refs = 1;

@@ -32,7 +32,7 @@
  * the handler's `stop`, which must release the requests that it still holds.
  *
  * Caveats. Everything in a request except `principal` is untrusted, and need not be UTF-8. The
- * listener counts request and response bodies, but no memory that the handler allocates.
+ * listener counts request and response bodies, and other memory only through `charge`.
  *
  * Tests. `streamit-conform FILE.so` tests these rules.
  */
@@ -161,6 +161,13 @@ struct sti_http_request {
     void (*begin_stream)(const struct sti_http_request *request, const char *content_type);
     /* End the stream after all that was written. Only `closed` follows. Any thread. */
     void (*end_stream)(const struct sti_http_request *request);
+
+    /* Count memory of the handler against the client's share, until the request ends.
+     * @param len  all that the handler holds for this request; it replaces an earlier call
+     * @return STI_OK, always if `len` has not grown; STI_E_THROTTLED, and nothing has changed */
+    int (*charge)(const struct sti_http_request *request, size_t len, struct sti_err *err);
+    /* The listener's max_message_bytes, which also suits a body that the handler decompresses. */
+    size_t body_len_max;
 };
 
 /* All slots except `request` are optional. Pointers are borrowed for the call, and never NULL. */
