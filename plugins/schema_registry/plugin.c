@@ -180,7 +180,9 @@ static const struct sti_schemas schemas = {.iface = {.struct_size = sizeof schem
                                                      .minor = STI_SCHEMAS_MINOR,
                                                      .id = STI_SCHEMAS_ID},
                                            .get = sr_schemas_get,
-                                           .browse = sr_schemas_browse};
+                                           .browse = sr_schemas_browse,
+                                           .find = sr_schemas_find,
+                                           .add = sr_schemas_add};
 static const struct sti_iface *const provides[] = {&http.iface, &validator.iface, &schemas.iface,
                                                    NULL};
 

@@ -235,6 +235,7 @@ static void proof_advance(struct sr_registry *registry)
     pthread_mutex_lock(&registry->mu);
     if (ticket != 0 && ticket <= topic->synced) {
         proof->synced_us = registry->proof_began_us;
+        proof->is_subscribed = topic->stage == SR_READING;
         registry->proof_ticket = 0;
     } else if (ticket != 0 && ticket <= topic->failed) {
         proof->failed_us = registry->proof_began_us;

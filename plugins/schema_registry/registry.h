@@ -188,7 +188,9 @@ bool sr_topic_close(struct sr_registry *registry);
 /* What the validator and the console know of the syncs. They cannot wait, so they ask again. */
 struct sr_proof {
     bool is_wanted;
+    bool is_subscribed; /* since the last sync, records of the topic arrive by themselves */
     uint64_t synced_us, failed_us; /* when the last sync with that result began */
+    uint64_t refreshed_us;         /* when `find` has last asked for one ahead of time */
     struct sti_err failure;
 };
 
@@ -347,7 +349,13 @@ int sr_validator_configure(void *self, const char *config, struct sti_err *err);
 int sr_validator_check(void *self, struct sti_validation *batch, struct sti_err *err);
 int sr_schemas_get(void *self, const struct sti_schema_query *query, struct sti_err *err);
 int sr_schemas_browse(void *self, const struct sti_subject_query *query, struct sti_err *err);
+int sr_schemas_find(void *self, const char *topic, uint64_t since_us, struct sti_topic_schemas *out,
+                    struct sti_err *err);
 /* The request `registry->console` has its response. */
 void sr_console_end(struct sr_registry *registry);
+
+/* ---- addition.c: a registration by another plugin */
+
+void sr_schemas_add(void *self, const struct sti_schema_addition *addition);
 
 #endif

@@ -5,6 +5,8 @@
 #include "registry.h"
 
 enum { ASKED_US_MAX = 30000000 }; /* the console asks again sooner, or has given up */
+enum { FIND_LAG_US = 1000000 };   /* see sti_schemas.find */
+enum { TOPIC_NAME_MAX = 249 };
 
 /* Invariant 3: is it certain that the state lacks nothing that was committed before `since_us`?
  * Call this before the lookup that it is meant for.
@@ -466,5 +468,53 @@ int sr_schemas_browse(void *self, const struct sti_subject_query *query, struct 
 
     query->visit(query->arg, text);
     free(text);
+    return STI_OK;
+}
+
+/* @locks state_mu */
+static uint32_t latest_id(struct sr_state *state, const char *topic, const char *suffix)
+{
+    char name[TOPIC_NAME_MAX + sizeof "-value"];
+    size_t len = strnlen(topic, TOPIC_NAME_MAX);
+
+    memcpy(name, topic, len);
+    memcpy(name + len, suffix, strlen(suffix) + 1);
+
+    const struct sr_version *version =
+        sr_version_find(sr_subject_find(state, name), SR_LATEST, false);
+    return version == NULL ? 0 : (uint32_t)version->entry->id;
+}
+
+/* The subscription brings a new schema within milliseconds. A recent sync proves that it works. */
+int sr_schemas_find(void *self, const char *topic, uint64_t since_us, struct sti_topic_schemas *out,
+                    struct sti_err *err)
+{
+    struct sr_registry *registry = self;
+    struct sr_proof *proof = &registry->proof;
+
+    *out = (struct sti_topic_schemas){0};
+    if (!registry->gateway->has_topic(registry->gateway_self, SR_TOPIC)) {
+        return STI_OK;
+    }
+
+    /* The next sync begins early, so that steady writers never wait for it. */
+    pthread_mutex_lock(&registry->mu);
+    uint64_t lag_us = proof->is_subscribed && since_us > FIND_LAG_US ? FIND_LAG_US : 0;
+    if (since_us > proof->refreshed_us + FIND_LAG_US / 2) {
+        proof->refreshed_us = since_us;
+        proof->is_wanted = true;
+        sr_registry_wake_locked(registry);
+    }
+    pthread_mutex_unlock(&registry->mu);
+
+    int rc = proof_check(registry, since_us - lag_us, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    pthread_mutex_lock(&registry->state_mu);
+    out->key_id = latest_id(registry->state, topic, "-key");
+    out->value_id = latest_id(registry->state, topic, "-value");
+    pthread_mutex_unlock(&registry->state_mu);
     return STI_OK;
 }

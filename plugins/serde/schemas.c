@@ -49,7 +49,9 @@ static const struct refusal *refusal_find(const struct schema_source *source,
 static int source_open(struct call *call, struct sti_err *err)
 {
     struct schema_lookup lookup;
-    int rc = schema_lookup_init(&lookup, call->service->host, call->request, call->topic, err);
+    const char *topic = call->encode != NULL && call->encode->has_own_ids ? NULL : call->topic;
+
+    int rc = schema_lookup_init(&lookup, call->service->host, call->request, topic, err);
     if (rc != STI_OK) {
         return rc;
     }

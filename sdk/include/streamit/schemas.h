@@ -1,5 +1,5 @@
-/* streamit/schemas.h -- interface "streamit.schemas": reads schemas from a schema registry, for the
- * web console. Its major is 0, so it may change in any release.
+/* streamit/schemas.h -- interface "streamit.schemas": a schema registry, for other plugins of its
+ * node. Its major is 0, so it may change in any release.
  *
  * The caller polls, so it holds no reference to the instance while the registry is slow, and a
  * reload can replace the instance at any time.
@@ -82,6 +82,25 @@ struct sti_subject_query {
     void *arg;
 };
 
+/* The ids of the latest versions of the subjects TOPIC-key and TOPIC-value; 0: none. Frozen. */
+struct sti_topic_schemas {
+    uint32_t key_id, value_id;
+};
+
+/* A schema to register. `add` copies everything. */
+struct sti_schema_addition {
+    uint32_t struct_size;
+    uint32_t text_len;
+    const char *text, *subject;
+    const char *type; /* "AVRO", "JSON" or "PROTOBUF" */
+    struct sti_schema_caller caller;
+    /* Runs once, on any thread, perhaps inside `add`. It must not call the instance.
+     * @param status  of the REST API; with 200, `id` is that of the schema
+     * @param message  borrowed; "" with 200 */
+    void (*done)(void *arg, int status, uint32_t id, const char *message);
+    void *arg;
+};
+
 struct sti_schemas {
     struct sti_iface iface; /* id STI_SCHEMAS_ID */
 
@@ -93,6 +112,14 @@ struct sti_schemas {
     /* Optional: list the subjects, or describe one. Otherwise like `get`.
      * @return as `get`; STI_E_NOT_FOUND, STI_E_PERMISSION_DENIED */
     int (*browse)(void *self, const struct sti_subject_query *query, struct sti_err *err);
+
+    /* Optional: find the schemas of a topic. No right is checked. It is fast enough for every write,
+     * because it may miss what was registered through another node in the second before `since_us`,
+     * a time of the host's monotonic clock. @return as `get` */
+    int (*find)(void *self, const char *topic, uint64_t since_us, struct sti_topic_schemas *out,
+                struct sti_err *err);
+    /* With `find`: register a schema, unless its subject has it, as the REST API does. Any thread. */
+    void (*add)(void *self, const struct sti_schema_addition *addition);
 };
 
 /* The vtable of a binding of this interface. */

@@ -142,6 +142,9 @@ struct sti_serde_encode {
     int32_t status;
     struct sti_err err;
     uint32_t next; /* the number of values that were visited, so the index of one that has failed */
+
+    /* An argument: the ids are those of the node's own registry, also if it uses an outside one. */
+    bool has_own_ids;
 };
 
 /* Each function may be called from any thread.
