@@ -1,2 +1,3 @@
 streamit_plugin(http_records plugin.c envelope.c json_in.c json_out.c produce.c read.c request.c
-  LINK streamit_batch)
+  encode.c fields.c gzip.c
+  LINK streamit_batch PkgConfig::ZLIB)

@@ -4,46 +4,33 @@
  * numbers such as 0.10 and 12345678901234567890, and need up to 80 times the size of the text. This
  * one allocates nothing. The fuzzer compares it with Jansson.
  */
-#include "records.h"
+#include <endian.h>
+
+#include "post.h"
 #include "streamit/text.h"
 
 /* ---- checking -------------------------------------------------------------------------------- */
 
-struct scanner {
-    const char *at, *end;
-    const char *expected; /* after an error: what must stand at `at` */
-};
-
 static bool is_space(char c)
 {
-    return c == ' ' || c == '\t' || c == '\n' || c == '\r';
+    return (uint8_t)c <= ' ' && (c == ' ' || c == '\t' || c == '\n' || c == '\r');
 }
 
-/* The value of a hexadecimal digit, or -1. */
-static int hex_value(char c)
-{
-    if (c >= '0' && c <= '9') {
-        return c - '0';
-    }
-
-    int lower = c | 0x20;
-    return lower >= 'a' && lower <= 'f' ? lower - 'a' + 10 : -1;
-}
-
-static bool fail(struct scanner *in, const char *expected)
+static bool fail(struct records_scanner *in, const char *expected)
 {
     in->expected = expected;
     return false;
 }
 
-static void skip_space(struct scanner *in)
+static void skip_space(struct records_scanner *in)
 {
     while (in->at < in->end && is_space(*in->at)) {
         in->at++;
+        in->has_space = true;
     }
 }
 
-static bool take(struct scanner *in, char c)
+static bool take(struct records_scanner *in, char c)
 {
     if (in->at == in->end || *in->at != c) {
         return false;
@@ -52,7 +39,13 @@ static bool take(struct scanner *in, char c)
     return true;
 }
 
-static bool take_word(struct scanner *in, const char *word)
+bool records_json_take(struct records_scanner *in, char c)
+{
+    skip_space(in);
+    return take(in, c);
+}
+
+static bool take_word(struct records_scanner *in, const char *word)
 {
     size_t len = strlen(word);
     if (len > (size_t)(in->end - in->at) || memcmp(in->at, word, len) != 0) {
@@ -62,7 +55,7 @@ static bool take_word(struct scanner *in, const char *word)
     return true;
 }
 
-static bool take_digits(struct scanner *in)
+static bool take_digits(struct records_scanner *in)
 {
     const char *begin = in->at;
     while (in->at < in->end && *in->at >= '0' && *in->at <= '9') {
@@ -71,7 +64,7 @@ static bool take_digits(struct scanner *in)
     return in->at > begin;
 }
 
-static bool scan_number(struct scanner *in)
+static bool scan_number(struct records_scanner *in)
 {
     bool is_negative = take(in, '-');
     if (!take(in, '0') && !take_digits(in)) {
@@ -92,11 +85,11 @@ static bool scan_number(struct scanner *in)
 }
 
 /* Scan what follows a backslash. */
-static bool scan_escape(struct scanner *in)
+static bool scan_escape(struct records_scanner *in)
 {
     if (take(in, 'u')) {
         for (int i = 0; i < 4; i++, in->at++) {
-            if (in->at == in->end || hex_value(*in->at) < 0) {
+            if (in->at == in->end || records_hex_value(*in->at) < 0) {
                 return fail(in, "a hexadecimal digit");
             }
         }
@@ -110,10 +103,31 @@ static bool scan_escape(struct scanner *in)
     return true;
 }
 
-/* Scan what follows an opening quote. */
-static bool scan_string(struct scanner *in)
+/* Skip printable ASCII other than quotes and backslashes, eight bytes at a time. A subtraction sets
+ * the top bit of each byte that is too small. Its borrow can only mark later bytes. */
+static void skip_plain(struct records_scanner *in)
 {
-    while (!take(in, '"')) {
+    const uint64_t ones = UINT64_MAX / 255;
+    const char *at = in->at;
+
+    for (uint64_t word; in->end - at >= (ptrdiff_t)sizeof word; at += sizeof word) {
+        memcpy(&word, at, sizeof word);
+        word = le64toh(word);
+
+        uint64_t marks = word | (word - ones * ' ') | ((word ^ ones * '"') - ones) |
+                         ((word ^ ones * '\\') - ones);
+        if ((marks &= ones * 0x80) != 0) {
+            at += __builtin_ctzll(marks) / 8;
+            break;
+        }
+    }
+    in->at = at;
+}
+
+/* Scan what follows an opening quote. */
+static bool scan_string(struct records_scanner *in)
+{
+    for (skip_plain(in); !take(in, '"'); skip_plain(in)) {
         if (in->at == in->end || (uint8_t)*in->at < ' ') {
             return fail(in, "a closing quote, or an escape for a control character");
         }
@@ -134,40 +148,43 @@ static bool scan_string(struct scanner *in)
     return true;
 }
 
-static bool scan_scalar(struct scanner *in)
+static bool scan_scalar(struct records_scanner *in)
 {
     if (take(in, '"')) {
         return scan_string(in);
     }
-    if (take_word(in, "true") || take_word(in, "false") || take_word(in, "null")) {
+
+    bool is_letter = in->at < in->end && *in->at >= 'a';
+    if (is_letter && (take_word(in, "true") || take_word(in, "false") || take_word(in, "null"))) {
         return true;
     }
     return scan_number(in);
 }
 
-/* Scan the name of a member, and its colon. */
-static bool scan_name(struct scanner *in)
+bool records_json_name(struct records_scanner *in, struct records_span *name)
 {
-    if (!take(in, '"')) {
+    if (!records_json_take(in, '"')) {
         return fail(in, "a name in double quotes");
     }
+
+    name->data = in->at - 1;
     if (!scan_string(in)) {
         return false;
     }
 
-    skip_space(in);
-    return take(in, ':') || fail(in, "':'");
+    name->len = (size_t)(in->at - name->data);
+    return records_json_take(in, ':') || fail(in, "':'");
 }
 
 /* Each round of the loop takes one scalar or one opening bracket, and what follows it. */
-static bool scan_value(struct scanner *in)
+static bool scan_value(struct records_scanner *in)
 {
     char closers[RECORDS_JSON_DEPTH_MAX]; /* of the arrays and objects that are open */
     size_t depth = 0;
 
     for (;;) {
-        skip_space(in);
-        if (depth > 0 && closers[depth - 1] == '}' && !scan_name(in)) {
+        struct records_span name;
+        if (depth > 0 && closers[depth - 1] == '}' && !records_json_name(in, &name)) {
             return false;
         }
 
@@ -203,119 +220,157 @@ static bool scan_value(struct scanner *in)
     }
 }
 
+bool records_json_value(struct records_scanner *in, struct records_span *value)
+{
+    skip_space(in);
+    in->has_space = false;
+    value->data = in->at;
+
+    bool is_valid = scan_value(in);
+    value->len = (size_t)(in->at - value->data);
+    return is_valid;
+}
+
+bool records_json_more(struct records_scanner *in, size_t index, char closer)
+{
+    if (records_json_take(in, closer)) {
+        return false;
+    }
+    return index == 0 || take(in, ',') || fail(in, "','");
+}
+
 int records_json_check(struct records_span text, struct records_span *value, struct sti_err *err)
 {
-    struct scanner in = {.at = text.data, .end = text.data + text.len};
+    struct records_scanner in = {.at = text.data, .end = text.data + text.len};
 
-    skip_space(&in);
-    *value = (struct records_span){in.at, 0};
-
-    if (scan_value(&in)) {
-        value->len = (size_t)(in.at - value->data);
+    if (records_json_value(&in, value)) {
         skip_space(&in);
         if (in.at == in.end) {
             return STI_OK;
         }
-        in.expected = "the end of the body";
+        in.expected = "the end";
     }
 
     return sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                       "the body is not valid JSON: expected %s after %zu of %zu bytes",
-                       in.expected, (size_t)(in.at - text.data), text.len);
+                       "not valid JSON: expected %s after %zu of %zu bytes", in.expected,
+                       (size_t)(in.at - text.data), text.len);
 }
 
-/* ---- taking valid JSON apart ----------------------------------------------------------------- */
+/* ---- copying valid JSON ---------------------------------------------------------------------- */
 
-/* The byte after the string whose opening quote is at `at`. */
-static const char *string_end(const char *at)
+static const char letters[] = "\"\\bfnrt/", meanings[] = "\"\\\b\f\n\r\t/";
+
+static bool is_surrogate(uint32_t point)
 {
-    for (at++; *at != '"'; at++) {
-        at += *at == '\\';
-    }
-    return at + 1;
+    return point >= 0xd800 && point <= 0xdfff;
 }
 
-/* The byte after an element of an array or object. A bracket follows, so this needs no limit. */
-static const char *element_end(const char *at)
+static uint32_t unit_read(const char *digits)
 {
-    size_t depth = 0;
+    uint32_t unit = 0;
 
-    for (;;) {
-        char c = *at;
-        bool closes = c == ']' || c == '}';
-        bool separates = c == ',' || c == ':' || is_space(c);
-        if (depth == 0 && (closes || separates)) {
-            return at;
-        }
-
-        depth += c == '[' || c == '{';
-        depth -= closes;
-        at = c == '"' ? string_end(at) : at + 1;
+    for (int i = 0; i < 4; i++) {
+        unit = unit * 16 + (uint32_t)records_hex_value(digits[i]);
     }
+    return unit;
 }
 
-bool records_json_next(struct records_span *rest, struct records_span *element)
+/* Take an escape, or the two of a surrogate pair. A quote follows, so this needs no limit. */
+static uint32_t escape_read(const char **text)
 {
-    struct scanner in = {.at = rest->data, .end = rest->data + rest->len};
+    const char *at = *text;
 
-    /* An opening bracket, a comma or a colon precedes each element. */
-    skip_space(&in);
-    if (*in.at == ']' || *in.at == '}') {
-        return false;
+    if (at[1] != 'u') {
+        *text += 2;
+        return (uint8_t)meanings[strchr(letters, at[1]) - letters];
     }
 
-    in.at++;
-    skip_space(&in);
-    if (*in.at == ']' || *in.at == '}') {
-        return false;
+    uint32_t high = unit_read(at + 2);
+    *text += 6;
+    if (high >> 10 != 0xd800 >> 10 || at[6] != '\\' || at[7] != 'u') {
+        return high;
     }
 
-    const char *end = element_end(in.at);
-    *element = (struct records_span){in.at, (size_t)(end - in.at)};
-    *rest = (struct records_span){end, (size_t)(in.end - end)};
-    return true;
+    uint32_t low = unit_read(at + 8);
+    if (low >> 10 != 0xdc00 >> 10) {
+        return high;
+    }
+    *text += 6;
+    return 0x10000 + ((high & 0x3ff) << 10 | (low & 0x3ff));
 }
 
-size_t records_json_compact(struct records_span value, char *out)
+static char *utf8_put(char *out, uint32_t point)
+{
+    static const uint8_t leads[] = {0, 0xc0, 0xe0, 0xf0};
+    int more = (point >= 0x80) + (point >= 0x800) + (point >= 0x10000);
+
+    *out++ = (char)(leads[more] | point >> 6 * more);
+    while (more-- > 0) {
+        *out++ = (char)(0x80 | (point >> 6 * more & 0x3f));
+    }
+    return out;
+}
+
+/* Write a character of a string in its shortest form. The hexadecimal digits are in upper case, as
+ * in the keys that the REST proxy writes. */
+static char *character_put(char *out, uint32_t point)
+{
+    if (point >= ' ' && point != '"' && point != '\\' && !is_surrogate(point)) {
+        return utf8_put(out, point);
+    }
+
+    const char *meaning = point < 0x80 ? memchr(meanings, (int)point, sizeof meanings - 1) : NULL;
+    *out++ = '\\';
+    if (meaning != NULL) {
+        *out++ = letters[meaning - meanings];
+        return out;
+    }
+
+    *out++ = 'u';
+    for (int shift = 12; shift >= 0; shift -= 4) {
+        *out++ = "0123456789ABCDEF"[point >> shift & 15];
+    }
+    return out;
+}
+
+size_t records_json_compact(struct records_span value, bool respells, char *out)
 {
     const char *at = value.data, *end = at + value.len;
-    size_t len = 0;
+    char *next = out;
+    bool is_in_string = false;
 
     while (at < end) {
-        if (*at == '"') {
-            size_t string_len = (size_t)(string_end(at) - at);
-            memcpy(out + len, at, string_len);
-            len += string_len;
-            at += string_len;
-        } else if (is_space(*at)) {
-            at++;
+        if (*at != '\\') {
+            is_in_string ^= *at == '"';
+            *next = *at++;
+            next += is_in_string || (uint8_t)*next > ' ';
+        } else if (respells) {
+            next = character_put(next, escape_read(&at));
         } else {
-            out[len++] = *at++;
+            *next++ = *at++;
+            *next++ = *at++;
         }
     }
-    return len;
+    return (size_t)(next - out);
 }
 
-size_t records_json_unquote(struct records_span string, char *out, size_t size)
+size_t records_json_unquote(struct records_span string, char *out)
 {
-    static const char letters[] = "\"\\/bfnrt", meanings[] = "\"\\/\b\f\n\r\t";
     const char *at = string.data + 1, *end = string.data + string.len - 1;
-    size_t len = 0;
+    char *next = out;
 
-    while (at < end && len < size) {
-        if (*at != '\\') {
-            out[len++] = *at++;
-        } else if (at[1] != 'u') {
-            out[len++] = meanings[strchr(letters, at[1]) - letters];
-            at += 2;
-        } else {
-            int code = 0;
-            for (int i = 2; i < 6; i++) {
-                code = code * 16 + hex_value(at[i]);
-            }
-            out[len++] = (char)(code > 0 && code < 0x80 ? code : '?');
-            at += 6;
+    for (;;) {
+        const char *escape = memchr(at, '\\', (size_t)(end - at));
+        size_t len = (size_t)((escape != NULL ? escape : end) - at);
+
+        memcpy(next, at, len);
+        next += len;
+        if (escape == NULL) {
+            return (size_t)(next - out);
         }
+
+        at = escape;
+        uint32_t point = escape_read(&at);
+        next = utf8_put(next, is_surrogate(point) ? 0xfffd : point);
     }
-    return len;
 }

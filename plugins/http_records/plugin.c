@@ -16,6 +16,11 @@ static const struct sti_option *const options[] = {
                    "Largest response to a read. A record that is larger is returned alone."),
     STI_OPTION_INT(CONF, "wait_ms_max", wait_ms_max, "60000", 0, 3600000, "ms",
                    "Longest time that a read waits for a record, whatever its wait_ms says."),
+    STI_OPTION_ROW(CONF, "headers", headers, STRINGS,
+                   "Request headers that a write stores as record headers, beside ce-* and "
+                   "traceparent."),
+    STI_OPTION_ROW(CONF, "parameters", parameters, STRINGS,
+                   "Query parameters of a webhook that a write stores as record headers."),
     NULL};
 
 static bool is_topic_name(const char *name)
@@ -75,10 +80,28 @@ static void route(const struct sti_http_request *request)
     }
 }
 
+static void on_expired(const struct sti_http_request *request)
+{
+    if (records_state_of(request)->post != NULL) {
+        records_produce_continue(request);
+    } else {
+        records_read_expired(request);
+    }
+}
+
+static void on_closed(const struct sti_http_request *request)
+{
+    if (records_state_of(request)->post != NULL) {
+        records_produce_closed(request);
+    }
+}
+
 static const struct sti_http handler = {.iface = STI_HTTP_IFACE,
                                         .state_size = sizeof(struct records_state),
                                         .request = route,
-                                        .expired = records_read_expired,
+                                        .closed = on_closed,
+                                        .expired = on_expired,
+                                        .woken = records_produce_continue,
                                         .published = records_published,
                                         .record = records_read_record,
                                         .synced = records_read_synced,
@@ -123,9 +146,12 @@ void records_call_end(const struct sti_http_request *request)
 
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {
-    struct records_plugin *plugin = *self = sti_xcalloc(1, sizeof *plugin);
-    (void)err;
+    int rc = records_fields_check(conf, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
 
+    struct records_plugin *plugin = *self = sti_xcalloc(1, sizeof *plugin);
     plugin->host = host;
     plugin->conf = conf;
     pthread_mutex_init(&plugin->mu, NULL);

@@ -1,207 +1,295 @@
-/* produce.c -- POST: stores the body as one record, or the records of the REST proxy's envelope.
+/* produce.c -- POST: stores the records of a body, and responds with their results. See post.h.
  *
- * An envelope is read twice: first only to check it, so that a bad one stores nothing. Each record
- * then has a result of its own. Results come in the order of the records, so they go straight into
- * the response. Its status is 200 if any record is stored, because a client that sees an error may
- * send all records again. Otherwise it is that of the error.
+ * Each record has a result of its own. Results come in the order of the records, so they go straight
+ * into the response. Its status is 200 if any record is stored, because a client that sees an error
+ * may send all records again. Otherwise it is that of the error.
  */
-#include <strings.h>
-
-#include "records.h"
-#include "streamit/text.h"
+#include "post.h"
 
 /* The codes that the REST proxy documents for one record. */
 enum { NOT_RETRIABLE = 1, RETRIABLE = 2 };
 
-/* ---- one record ------------------------------------------------------------------------------ */
+enum { RESULT_LEN_MAX = 128, PENDING_BYTES = 8192 };
 
-static void produce_raw(const struct sti_http_request *request, int32_t path_partition)
+#define PUT(at, literal) ((char *)memcpy(at, literal, sizeof(literal) - 1) + sizeof(literal) - 1)
+
+/* ---- the memory of a post -------------------------------------------------------------------- */
+
+void *records_post_resize(struct records_post *post, void *memory, size_t old_len, size_t len)
 {
-    static const char *const with_partition[] = {"key", "partition", NULL};
-    static const char *const only_key[] = {"key", NULL};
+    void *resized = realloc(memory, len);
 
-    if (!records_check_parameters(request, path_partition < 0 ? with_partition : only_key)) {
-        return;
+    if (resized == NULL) {
+        records_refuse(post->request, 503, "no memory for %zu bytes", len);
+    } else {
+        post->bytes += len - old_len;
     }
-
-    int64_t partition = path_partition;
-    if (!records_number_parameter(request, "partition", 0, INT32_MAX, &partition)) {
-        return;
-    }
-
-    struct sti_gateway_message message = {.struct_size = sizeof message,
-                                          .topic = request->segments[1],
-                                          .partition = (int32_t)partition,
-                                          .value = request->body,
-                                          .value_len = request->body_len};
-
-    const struct sti_http_field *key = sti_http_parameter(request, "key");
-    if (key != NULL) {
-        message.key = key->value;
-        message.key_len = key->value_len;
-    }
-
-    /* The Kafka binding of CloudEvents has this name for the header, in lower case. */
-    struct sti_record_header header = {.name = "content-type"};
-    const char *type = sti_http_header(request, header.name);
-    if (type != NULL) {
-        header.name_len = (uint32_t)strlen(header.name);
-        header.value = type;
-        header.value_len = (uint32_t)strlen(type);
-        message.headers = &header;
-        message.header_count = 1;
-    }
-
-    request->publish(request, &message, 0);
+    return resized;
 }
 
-static void respond_raw(const struct sti_http_request *request, int status, int32_t partition,
-                        int64_t offset, const struct sti_err *err)
+bool records_post_charge(struct records_post *post, size_t more)
 {
-    struct records_writer out = {.request = request};
+    struct sti_err err;
 
-    records_write(&out, "{");
-    if (status != STI_OK) {
+    int rc = post->request->charge(post->request, post->bytes + more, &err);
+    if (rc != STI_OK) {
+        records_refuse(post->request, 429, "%s", err.msg);
+    }
+    return rc == STI_OK;
+}
+
+/* Make room for one more element in a full array. @return NULL after an error */
+static void *array_grow(struct records_post *post, void *array, size_t *capacity, size_t size)
+{
+    size_t wanted = 2 * *capacity + 1;
+
+    array = records_post_resize(post, array, *capacity * size, wanted * size);
+    *capacity = array != NULL ? wanted : *capacity;
+    return array;
+}
+
+struct records_item *records_post_add(struct records_post *post)
+{
+    int64_t records_max = records_conf_of(post->request)->records_max;
+
+    if (post->count == (size_t)records_max) {
+        records_refuse(post->request, 413,
+                       "the request has too many records: records_max is %lld; send fewer at once",
+                       (long long)records_max);
+        return NULL;
+    }
+
+    if (post->count == post->capacity) {
+        struct records_item *items = array_grow(post, post->items, &post->capacity, sizeof *items);
+        if (items == NULL) {
+            return NULL;
+        }
+        post->items = items;
+    }
+
+    post->items[post->count] = post->defaults;
+    return &post->items[post->count++];
+}
+
+struct sti_record_header *records_post_add_header(struct records_post *post)
+{
+    if (post->header_count == post->header_capacity) {
+        struct sti_record_header *headers =
+            array_grow(post, post->headers, &post->header_capacity, sizeof *headers);
+        if (headers == NULL) {
+            return NULL;
+        }
+        post->headers = headers;
+    }
+    return &post->headers[post->header_count++];
+}
+
+static void records_free(struct records_post *post)
+{
+    free(post->inflated);
+    free(post->scratch);
+    free(post->field_text);
+    free(post->items);
+    free(post->headers);
+    free(post->encoder.values);
+    free(post->encoder.encoded.data);
+}
+
+void records_post_unref(struct records_post *post)
+{
+    if (atomic_fetch_sub(&post->refs, 1) != 1) {
+        return;
+    }
+
+    if (!post->is_published) {
+        records_free(post);
+    }
+    free(post);
+}
+
+/* ---- from the body to the listener ----------------------------------------------------------- */
+
+/* Each record repeats what the request says for all, so a small request could become huge. */
+static bool repetition_check(const struct records_post *post)
+{
+    const struct sti_http_request *request = post->request;
+    size_t len = post->defaults.parts[RECORDS_KEY].len;
+
+    for (size_t i = 0; i < post->shared_count; i++) {
+        len += sizeof *post->headers + post->headers[i].name_len + post->headers[i].value_len;
+    }
+
+    bool fits = len * (post->count - 1) <= request->body_len_max;
+    if (!fits) {
+        records_refuse(request, 413,
+                       "each record gets the key and headers of the request, which makes more than "
+                       "%zu bytes: send fewer records at once",
+                       request->body_len_max);
+    }
+    return fits;
+}
+
+static bool records_parse(struct records_post *post)
+{
+    if (!records_fields_read(post) || !records_body_inflate(post)) {
+        return false;
+    }
+
+    if (records_is_single(post->format)) {
+        struct records_item *item = records_post_add(post);
+        if (item != NULL) {
+            item->parts[RECORDS_VALUE] = post->body;
+        }
+        return item != NULL;
+    }
+
+    bool is_read =
+        post->format == RECORDS_LINES ? records_lines_read(post) : records_envelope_read(post);
+    return is_read && repetition_check(post);
+}
+
+static void records_publish(struct records_post *post)
+{
+    const struct sti_http_request *request = post->request;
+    struct sti_record_header *headers = post->headers;
+    struct sti_gateway_message message = {.struct_size = sizeof message,
+                                          .topic = request->segments[1]};
+
+    /* From here on, the listener charges for the records. */
+    (void)request->charge(request, 0, NULL);
+
+    for (size_t i = 0; i < post->count; i++) {
+        const struct records_item *item = &post->items[i];
+
+        message.partition = item->partition;
+        message.timestamp_ms = item->timestamp_ms;
+        message.key = item->parts[RECORDS_KEY].data;
+        message.key_len = item->parts[RECORDS_KEY].len;
+        message.value = item->parts[RECORDS_VALUE].data;
+        message.value_len = item->parts[RECORDS_VALUE].len;
+        message.headers = headers;
+        message.header_count = post->shared_count + item->header_count;
+        request->publish(request, &message, i);
+
+        /* The shared headers move over this record's own, so that those of the next one follow. */
+        if (item->header_count > 0) {
+            headers = memmove(headers + item->header_count, headers,
+                              post->shared_count * sizeof *headers);
+        }
+    }
+
+    records_free(post);
+    post->is_published = true;
+}
+
+/* ---- results --------------------------------------------------------------------------------- */
+
+static char *number_put(char *at, uint64_t number)
+{
+    size_t len = 1;
+    for (uint64_t rest = number; rest >= 10; rest /= 10) {
+        len++;
+    }
+
+    for (size_t i = len; i > 0; number /= 10) {
+        at[--i] = (char)('0' + number % 10);
+    }
+    return at + len;
+}
+
+/* Write an object with the place of a record, and leave it open. */
+static char *place_put(char *at, int32_t partition, int64_t offset)
+{
+    at = number_put(PUT(at, "{\"partition\":"), (uint64_t)partition);
+    return number_put(PUT(at, ",\"offset\":"), (uint64_t)offset);
+}
+
+static void single_respond(const struct records_post *post, int32_t partition, int64_t offset,
+                           const struct sti_err *err)
+{
+    const struct sti_http_request *request = post->request;
+
+    if (err != NULL) {
+        struct records_writer out = {.request = request};
+        records_write(&out, "{");
         records_respond_error(&out, err);
         return;
     }
 
-    records_write(&out, "\"partition\":%d,\"offset\":%lld}", partition, (long long)offset);
-    records_respond(&out, 200);
+    char text[RESULT_LEN_MAX];
+    const char *end = PUT(place_put(text, partition, offset), "}\n");
+    request->respond(request, 200, RECORDS_JSON, text, (size_t)(end - text));
 }
 
-/* ---- many records ---------------------------------------------------------------------------- */
-
-/* One reading of an envelope. */
-struct pass {
-    const struct sti_http_request *request;
-    int32_t partition; /* of the path, or STI_PARTITION_SPREAD */
-    size_t count;
-    bool has_conflict; /* a record names another partition than the path */
-};
-
-static void check_record(void *arg, size_t index, const struct sti_gateway_message *record)
+static void pending_flush(struct records_post *post)
 {
-    struct pass *pass = arg;
-
-    pass->count = index + 1;
-    if (pass->partition >= 0 && record->partition >= 0 && record->partition != pass->partition) {
-        pass->has_conflict = true;
-    }
+    (void)post->request->write(post->request, post->pending, post->pending_len);
+    post->pending_len = 0;
 }
 
-static void publish_record(void *arg, size_t index, const struct sti_gateway_message *record)
+static void failure_write(struct records_post *post, const struct sti_err *err)
 {
-    const struct pass *pass = arg;
-    struct sti_gateway_message message = *record;
+    struct records_writer out = {.request = post->request};
 
-    message.topic = pass->request->segments[1];
-    if (pass->partition >= 0) {
-        message.partition = pass->partition;
-    }
-    pass->request->publish(pass->request, &message, index);
-}
-
-static void produce_envelope(const struct sti_http_request *request, int32_t partition,
-                             bool is_binary)
-{
-    static const char *const no_parameters[] = {NULL};
-    struct records_state *state = records_state_of(request);
-
-    const char *response_type = records_negotiate(sti_http_header(request, "accept"));
-    if (response_type == NULL) {
-        records_refuse(request, 406,
-                       "Accept must allow application/vnd.kafka.v2+json or application/json");
-        return;
-    }
-    state->response_type = response_type;
-
-    if (!records_check_parameters(request, no_parameters)) {
-        return;
-    }
-
-    const char *text = request->body;
-    size_t len = request->body_len;
-    const char *refusal = sti_text_start(&text, &len);
-    if (refusal != NULL) {
-        records_refuse(request, 400, "the body: %s", refusal);
-        return;
-    }
-
-    struct records_span body = {text, len};
-    struct pass pass = {.request = request, .partition = partition};
-    struct sti_err err;
-    if (records_envelope_read(body, is_binary, check_record, &pass, &err) != STI_OK) {
-        goto refuse;
-    }
-
-    if (pass.has_conflict) {
-        (void)sti_err_set(&err, STI_E_INVALID_ARGUMENT,
-                          "a record has another \"partition\" than the path, which names %d",
-                          partition);
-        goto refuse;
-    }
-
-    int64_t records_max = records_conf_of(request)->records_max;
-    if (pass.count > (size_t)records_max) {
-        (void)sti_err_set(
-            &err, STI_E_MESSAGE_TOO_LARGE,
-            "the request has %zu records, but records_max is %lld: send fewer at once", pass.count,
-            (long long)records_max);
-        goto refuse;
-    }
-
-    /* Only memory can be missing now, and that shows before the first record. */
-    state->produce = (struct records_produce){.is_envelope = true, .count = pass.count};
-    if (records_envelope_read(body, is_binary, publish_record, &pass, &err) == STI_OK) {
-        return;
-    }
-
-refuse:
-    records_refuse(request, sti_http_status_of(&err), "%s", err.msg);
-}
-
-static void write_failure(struct records_writer *out, struct records_produce *produce,
-                          const struct sti_err *err)
-{
     /* Status 503 tells a client to try again, so the result of the record must too. A full disk has
      * no trait, but a client that gave its records up would lose them. */
     bool may_retry = (err->traits & (STI_TRAIT_RETRIABLE | STI_TRAIT_INDEFINITE)) != 0 ||
                      sti_http_status_of(err) == 503;
-    records_write(out, "{\"partition\":null,\"offset\":null,\"error_code\":%d,\"error\":",
+    records_write(&out, "{\"partition\":null,\"offset\":null,\"error_code\":%d,\"error\":",
                   may_retry ? RETRIABLE : NOT_RETRIABLE);
-    records_write_reason(out, err);
-    records_write(out, "}");
+    records_write_reason(&out, err);
+    records_write(&out, "}");
+    records_flush(&out);
 
     /* The status of a refusal promises that nothing is stored, so an unknown outcome wins. */
-    if (produce->failure.code == STI_OK || (err->traits & STI_TRAIT_INDEFINITE) != 0) {
-        produce->failure = *err;
+    if (post->failure.code == STI_OK || (err->traits & STI_TRAIT_INDEFINITE) != 0) {
+        post->failure = *err;
     }
 }
 
-static void add_result(const struct sti_http_request *request, int status, int32_t partition,
-                       int64_t offset, const struct sti_err *err)
+static void results_respond(const struct records_post *post)
 {
-    struct records_produce *produce = &records_state_of(request)->produce;
-    struct records_writer out = {.request = request};
+    struct records_writer out = {.request = post->request};
 
-    records_write(&out, "%s", produce->results == 0 ? "{\"offsets\":[" : ",");
-    if (status == STI_OK) {
-        records_write(&out, "{\"partition\":%d,\"offset\":%lld,\"error_code\":null,\"error\":null}",
-                      partition, (long long)offset);
-        produce->stored++;
-    } else {
-        write_failure(&out, produce, err);
+    if (post->stored == 0) {
+        records_write(&out, "],");
+        records_respond_error(&out, &post->failure);
+        return;
     }
 
-    if (++produce->results < produce->count) {
-        records_flush(&out);
-    } else if (produce->stored > 0) {
-        records_write(&out, "],\"key_schema_id\":null,\"value_schema_id\":null}");
-        records_respond(&out, 200);
-    } else {
-        records_write(&out, "],");
-        records_respond_error(&out, &produce->failure);
+    for (enum records_part part = 0; part < RECORDS_PARTS; part++) {
+        records_write(&out, part == RECORDS_KEY ? "],\"key_schema_id\":" : ",\"value_schema_id\":");
+        if (post->schemas[part].id == 0) {
+            records_write(&out, "null");
+        } else {
+            records_write(&out, "%u", post->schemas[part].id);
+        }
+    }
+    records_write(&out, "}");
+    records_respond(&out, 200);
+}
+
+static void result_add(struct records_post *post, int32_t partition, int64_t offset,
+                       const struct sti_err *err)
+{
+    char *at = post->pending + post->pending_len;
+
+    at = post->results++ == 0 ? PUT(at, "{\"offsets\":[") : PUT(at, ",");
+    if (err == NULL) {
+        at = PUT(place_put(at, partition, offset), ",\"error_code\":null,\"error\":null}");
+        post->stored++;
+    }
+    post->pending_len = (size_t)(at - post->pending);
+
+    bool is_last = post->results == post->count;
+    if (err != NULL || is_last || post->pending_len > PENDING_BYTES - RESULT_LEN_MAX) {
+        pending_flush(post);
+    }
+    if (err != NULL) {
+        failure_write(post, err);
+    }
+    if (is_last) {
+        results_respond(post);
     }
 }
 
@@ -209,38 +297,65 @@ static void add_result(const struct sti_http_request *request, int status, int32
 
 void records_produce(const struct sti_http_request *request, int32_t partition)
 {
-    /* A consumer could not tell that the value is compressed. */
-    const char *encoding = sti_http_header(request, "content-encoding");
-    if (encoding != NULL && encoding[0] != '\0' && strcasecmp(encoding, "identity") != 0) {
-        request->add_header(request, "Accept-Encoding", "identity");
-        records_refuse(request, 415,
-                       "Content-Encoding \"%.40s\" is not supported: send the body uncompressed",
-                       encoding);
+    struct records_state *state = records_state_of(request);
+    const char *type = sti_http_header(request, "content-type");
+    enum records_format format = records_format_of(type);
+
+    if (format == RECORDS_UNSUPPORTED) {
+        records_refuse(
+            request, 415,
+            "Content-Type \"%.80s\" is not supported: use application/vnd.kafka.F.v2+json, "
+            "where F is json, binary, avro, jsonschema or protobuf",
+            type);
         return;
     }
 
-    const char *type = sti_http_header(request, "content-type");
-    enum records_format format = records_format_of(type);
-    if (format == RECORDS_UNSUPPORTED) {
-        records_refuse(request, 415,
-                       "Content-Type \"%.80s\" is not supported: use "
-                       "application/vnd.kafka.json.v2+json or application/vnd.kafka.binary.v2+json",
-                       type);
-    } else if (format == RECORDS_RAW) {
-        produce_raw(request, partition);
-    } else {
-        produce_envelope(request, partition, format == RECORDS_ENVELOPE_BINARY);
+    if (records_is_envelope(format)) {
+        const char *response_type = records_negotiate(sti_http_header(request, "accept"));
+        if (response_type == NULL) {
+            records_refuse(request, 406,
+                           "Accept must allow application/vnd.kafka.v2+json or application/json");
+            return;
+        }
+        state->response_type = response_type;
+    }
+
+    state->post =
+        sti_xmalloc(sizeof *state->post + (records_is_single(format) ? 0 : PENDING_BYTES));
+    *state->post = (struct records_post){
+        .request = request, .refs = 1, .format = format, .defaults.partition = partition};
+
+    if (records_parse(state->post)) {
+        records_produce_continue(request);
+    }
+}
+
+void records_produce_continue(const struct sti_http_request *request)
+{
+    struct records_post *post = records_state_of(request)->post;
+
+    if (!post->is_published && records_encode(post)) {
+        records_publish(post);
     }
 }
 
 void records_published(const struct sti_http_request *request, uint64_t tag, int status,
                        int32_t partition, int64_t offset, const struct sti_err *err)
 {
+    struct records_post *post = records_state_of(request)->post;
     (void)tag;
 
-    if (records_state_of(request)->produce.is_envelope) {
-        add_result(request, status, partition, offset, err);
+    if (records_is_single(post->format)) {
+        single_respond(post, partition, offset, status == STI_OK ? NULL : err);
     } else {
-        respond_raw(request, status, partition, offset, err);
+        result_add(post, partition, offset, status == STI_OK ? NULL : err);
     }
+}
+
+void records_produce_closed(const struct sti_http_request *request)
+{
+    struct records_post *post = records_state_of(request)->post;
+
+    records_encode_cancel(post);
+    records_post_unref(post);
 }

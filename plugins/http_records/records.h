@@ -1,7 +1,7 @@
 /* records.h -- what the files of http_records share.
  *
  * plugin.c routes a request to produce.c or read.c. request.c reads its parameters and media types,
- * and envelope.c the body of the REST proxy's call, with json_in.c. json_out.c writes responses.
+ * and json_out.c writes responses. post.h has the steps of a POST.
  *
  * Requests share only struct records_plugin.
  */
@@ -19,6 +19,7 @@ struct records_conf {
     int64_t records_max;
     int64_t response_bytes_max;
     int64_t wait_ms_max;
+    struct sti_option_strings headers, parameters;
 };
 
 /* sti_http_request.self. All but the count of calls is constant after `start`. */
@@ -39,13 +40,6 @@ struct records_span {
     size_t len;
 };
 
-/* A POST, while its records wait for their results. */
-struct records_produce {
-    bool is_envelope; /* the REST proxy's call; otherwise the body is one record */
-    size_t count, results, stored;
-    struct sti_err failure; /* the error of the response, if no record is stored */
-};
-
 /* A GET, while it collects records. */
 struct records_read {
     int32_t partition;
@@ -59,7 +53,7 @@ struct records_read {
 /* sti_http_request.state */
 struct records_state {
     const char *response_type;
-    struct records_produce produce;
+    struct records_post *post; /* NULL unless it is a POST; see post.h */
     struct records_read read;
 };
 
@@ -93,6 +87,11 @@ void records_call_end(const struct sti_http_request *request);
 void records_produce(const struct sti_http_request *request, int32_t partition);
 void records_published(const struct sti_http_request *request, uint64_t tag, int status,
                        int32_t partition, int64_t offset, const struct sti_err *err);
+/* For a request with a `post`: its timer has expired or it was woken; and it has ended. */
+void records_produce_continue(const struct sti_http_request *request);
+void records_produce_closed(const struct sti_http_request *request);
+/* Check the option `headers`. @return STI_OK; STI_E_CONFIG */
+int records_fields_check(const struct records_conf *conf, struct sti_err *err);
 
 void records_read(const struct sti_http_request *request, int32_t partition);
 void records_read_record(const struct sti_http_request *request, const char *topic,
@@ -106,11 +105,31 @@ void records_read_failed(const struct sti_http_request *request, int status,
 
 /* What the Content-Type of a POST says about its body. */
 enum records_format {
-    RECORDS_RAW,             /* one record */
-    RECORDS_ENVELOPE_JSON,   /* many records, whose keys and values are JSON */
+    RECORDS_RAW,             /* one record, which is stored as it is */
+    RECORDS_DOCUMENT,        /* one record in JSON */
+    RECORDS_LINES,           /* a JSON value in each line */
+    RECORDS_UNSUPPORTED,     /* an unknown type of the REST proxy */
     RECORDS_ENVELOPE_BINARY, /* many records, whose keys and values are in Base64 */
-    RECORDS_UNSUPPORTED      /* another type of the REST proxy, such as Avro */
+    RECORDS_ENVELOPE_JSON,   /* many records, whose keys and values are JSON */
+    RECORDS_ENVELOPE_AVRO,   /* this and the next ones: the same, with schemas */
+    RECORDS_ENVELOPE_JSON_SCHEMA,
+    RECORDS_ENVELOPE_PROTOBUF
 };
+
+static inline bool records_is_single(enum records_format format)
+{
+    return format <= RECORDS_DOCUMENT;
+}
+
+static inline bool records_is_envelope(enum records_format format)
+{
+    return format >= RECORDS_ENVELOPE_BINARY;
+}
+
+static inline bool records_has_schemas(enum records_format format)
+{
+    return format >= RECORDS_ENVELOPE_AVRO;
+}
 
 /* @param content_type  the value of the header, or NULL */
 enum records_format records_format_of(const char *content_type);
@@ -128,39 +147,6 @@ bool records_check_parameters(const struct sti_http_request *request, const char
  * @return false after responding with the error */
 bool records_number_parameter(const struct sti_http_request *request, const char *name, int64_t min,
                               int64_t max, int64_t *out);
-
-/* ---- envelope.c ---- */
-
-/* Takes one record, which is borrowed for the call. Only its key, value and partition are set. A
- * record that names no partition has STI_PARTITION_SPREAD. */
-typedef void records_visit_fn(void *arg, size_t index, const struct sti_gateway_message *record);
-
-/* Read the body of the REST proxy's produce call, and pass its records to `visit` in their order.
- * The records before an error have been visited.
- * @param is_binary  keys and values are in Base64; otherwise they are JSON
- * @return STI_OK if there was at least one record; STI_E_INVALID_ARGUMENT, STI_E_NO_MEMORY */
-int records_envelope_read(struct records_span body, bool is_binary, records_visit_fn *visit,
-                          void *arg, struct sti_err *err);
-
-/* ---- json_in.c ---- */
-
-enum { RECORDS_JSON_DEPTH_MAX = 1000 };
-
-/* Check that a text is one JSON value (RFC 8259). The functions below take only such values, and
- * parts of them.
- * @param value  out: the text without the white space around it
- * @return STI_OK; STI_E_INVALID_ARGUMENT, with the position in the message */
-int records_json_check(struct records_span text, struct records_span *value, struct sti_err *err);
-/* Take the next element of an array. An object gives its names and values in turn.
- * @param rest  at first the whole array or object
- * @return false at its end */
-bool records_json_next(struct records_span *rest, struct records_span *element);
-/* Copy a value without white space between its tokens. `out` has room for value.len bytes.
- * @return the length of the copy */
-size_t records_json_compact(struct records_span value, char *out);
-/* Copy up to `size` bytes of a string, without quotes and escapes. This is for text that must be
- * ASCII, so the escape of any other character becomes '?'. @return the length of the copy */
-size_t records_json_unquote(struct records_span string, char *out, size_t size);
 
 /* ---- json_out.c ---- */
 

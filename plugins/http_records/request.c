@@ -33,19 +33,34 @@ enum records_format records_format_of(const char *content_type)
                  {KAFKA_TYPE ".binary.v1+json", RECORDS_ENVELOPE_BINARY},
                  {KAFKA_TYPE ".v2+json", RECORDS_ENVELOPE_BINARY},
                  {KAFKA_TYPE ".v1+json", RECORDS_ENVELOPE_BINARY},
-                 {KAFKA_TYPE "+json", RECORDS_ENVELOPE_BINARY}};
+                 {KAFKA_TYPE "+json", RECORDS_ENVELOPE_BINARY},
+                 {KAFKA_TYPE ".avro.v2+json", RECORDS_ENVELOPE_AVRO},
+                 {KAFKA_TYPE ".avro.v1+json", RECORDS_ENVELOPE_AVRO},
+                 {KAFKA_TYPE ".jsonschema.v2+json", RECORDS_ENVELOPE_JSON_SCHEMA},
+                 {KAFKA_TYPE ".protobuf.v2+json", RECORDS_ENVELOPE_PROTOBUF},
+                 {RECORDS_JSON, RECORDS_DOCUMENT},
+                 {"text/json", RECORDS_DOCUMENT},
+                 {"application/x-ndjson", RECORDS_LINES},
+                 {"application/ndjson", RECORDS_LINES},
+                 {"application/jsonl", RECORDS_LINES},
+                 {"application/jsonlines", RECORDS_LINES},
+                 {"application/x-jsonlines", RECORDS_LINES}};
 
     struct records_span type = media_type(content_type != NULL ? content_type : "");
-    if (strncasecmp(type.data, KAFKA_TYPE, strlen(KAFKA_TYPE)) != 0) {
-        return RECORDS_RAW;
-    }
-
     for (size_t i = 0; i < sizeof types / sizeof *types; i++) {
         if (type_is(type, types[i].name)) {
             return types[i].format;
         }
     }
-    return RECORDS_UNSUPPORTED;
+
+    if (strncasecmp(type.data, KAFKA_TYPE, strlen(KAFKA_TYPE)) == 0) {
+        return RECORDS_UNSUPPORTED;
+    }
+
+    /* Such as application/cloudevents+json (RFC 6839, section 3.1). */
+    size_t len = strlen("+json");
+    bool is_json = type.len > len && strncasecmp(type.data + type.len - len, "+json", len) == 0;
+    return is_json ? RECORDS_DOCUMENT : RECORDS_RAW;
 }
 
 /* The parameter q of the range at the start of `text`, in thousandths. */
@@ -93,9 +108,15 @@ static int type_quality(const char *accept, const char *type)
 const char *records_negotiate(const char *accept)
 {
     /* In the order of our preference. Some clients ask for the type that they have sent. */
-    static const char *const offers[] = {KAFKA_TYPE ".v2+json",      KAFKA_TYPE ".v1+json",
-                                         KAFKA_TYPE "+json",         RECORDS_JSON,
-                                         KAFKA_TYPE ".json.v2+json", KAFKA_TYPE ".binary.v2+json"};
+    static const char *const offers[] = {KAFKA_TYPE ".v2+json",
+                                         KAFKA_TYPE ".v1+json",
+                                         KAFKA_TYPE "+json",
+                                         RECORDS_JSON,
+                                         KAFKA_TYPE ".json.v2+json",
+                                         KAFKA_TYPE ".binary.v2+json",
+                                         KAFKA_TYPE ".avro.v2+json",
+                                         KAFKA_TYPE ".jsonschema.v2+json",
+                                         KAFKA_TYPE ".protobuf.v2+json"};
 
     if (accept == NULL || accept[0] == '\0') {
         return offers[0];
