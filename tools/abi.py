@@ -33,6 +33,7 @@ UNSTABLE = (
     "child.h",
     "engine.h",
     "fault.h",
+    "json.h",
     "option_row.h",
     "schema_id.h",
     "siphash.h",

@@ -115,8 +115,6 @@ int records_envelope_read(struct records_span body, bool is_binary, records_visi
 
 /* ---- json_in.c ---- */
 
-enum { RECORDS_JSON_DEPTH_MAX = 1000 };
-
 /* Check that a text is one JSON value (RFC 8259). The functions below take only such values, and
  * parts of them.
  * @param value  out: the text without the white space around it

@@ -3,6 +3,7 @@ add_library(streamit_engine STATIC child.c confine.c file.c work.c storage.c)
 target_link_libraries(streamit_engine PRIVATE streamit_flags PUBLIC streamit_sdk streamit_batch Threads::Threads)
 set_target_properties(streamit_engine PROPERTIES OUTPUT_NAME streamit-engine ARCHIVE_OUTPUT_DIRECTORY "${CMAKE_BINARY_DIR}/lib")
 install(TARGETS streamit_engine ARCHIVE DESTINATION "${CMAKE_INSTALL_LIBDIR}")
+target_sources(streamit_engine PRIVATE json.c)
 # The same with fault points, for the tests of engines.
 add_library(streamit_engine_tested STATIC EXCLUDE_FROM_ALL file.c work.c storage.c)
 target_compile_definitions(streamit_engine_tested PRIVATE STI_FAULT_TESTED=1)
