@@ -26,7 +26,7 @@ enum { QUOTED_NAME_MAX = 128 }; /* the longest name that we know, with each lett
 /* A function returns false after a syntax error, with `err`, or after it has responded. */
 struct reader {
     struct records_post *post;
-    struct records_scanner in;
+    struct sti_json_scanner in;
     struct sti_err err;
     bool has_responded;
 };
@@ -101,7 +101,7 @@ static bool name_read(struct reader *reader, struct object *object)
     struct records_span quoted;
     char text[QUOTED_NAME_MAX];
 
-    if (!records_json_name(&reader->in, &quoted)) {
+    if (!sti_json_name(&reader->in, &quoted.data, &quoted.len)) {
         return false;
     }
 
@@ -123,11 +123,11 @@ static bool name_read(struct reader *reader, struct object *object)
 /* Go to the value of the next member. @return false at the end, or with `has_failed` */
 static bool member_next(struct reader *reader, struct object *object)
 {
-    if (object->count == 0 && !records_json_take(&reader->in, '{')) {
+    if (object->count == 0 && !sti_json_take(&reader->in, '{')) {
         object->has_failed = true;
         return invalid(reader, "expected an object with %s", object->shape->summary);
     }
-    if (!records_json_more(&reader->in, object->count++, '}')) {
+    if (!sti_json_more(&reader->in, object->count++, '}')) {
         object->has_failed = reader->in.expected != NULL;
         return false;
     }
@@ -141,7 +141,7 @@ static bool member_next(struct reader *reader, struct object *object)
 static bool text_read(struct reader *reader, const char *name, struct records_span *out)
 {
     struct records_span json;
-    if (!records_json_value(&reader->in, &json)) {
+    if (!sti_json_value(&reader->in, &json.data, &json.len)) {
         return false;
     }
     if (json.data[0] != '"') {
@@ -159,7 +159,7 @@ static bool text_read(struct reader *reader, const char *name, struct records_sp
 static bool base64_read(struct reader *reader, const char *advice, struct records_span *out)
 {
     struct records_span json;
-    if (!records_json_value(&reader->in, &json)) {
+    if (!sti_json_value(&reader->in, &json.data, &json.len)) {
         return false;
     }
     if (span_is(json, "null")) {
@@ -197,7 +197,7 @@ static bool part_read(struct reader *reader, enum records_part part, struct reco
     }
 
     struct records_span json;
-    if (!records_json_value(&reader->in, &json)) {
+    if (!sti_json_value(&reader->in, &json.data, &json.len)) {
         return false;
     }
     if (span_is(json, "null")) {
@@ -221,7 +221,7 @@ static bool number_read(struct reader *reader, const char *name, int64_t min, in
                         int64_t *out)
 {
     struct records_span json;
-    if (!records_json_value(&reader->in, &json)) {
+    if (!sti_json_value(&reader->in, &json.data, &json.len)) {
         return false;
     }
 
@@ -234,12 +234,12 @@ static bool number_read(struct reader *reader, const char *name, int64_t min, in
 static bool array_read(struct reader *reader, const char *name, bool (*read)(struct reader *reader))
 {
     struct records_span json;
-    if (!records_json_take(&reader->in, '[')) {
-        return records_json_value(&reader->in, &json) &&
+    if (!sti_json_take(&reader->in, '[')) {
+        return sti_json_value(&reader->in, &json.data, &json.len) &&
                (span_is(json, "null") || invalid(reader, "\"%s\" must be an array", name));
     }
 
-    for (size_t i = 0; records_json_more(&reader->in, i, ']'); i++) {
+    for (size_t i = 0; sti_json_more(&reader->in, i, ']'); i++) {
         if (!read(reader)) {
             (void)sti_err_wrap(&reader->err, STI_E_INVALID_ARGUMENT, "%s[%zu]", name, i);
             return false;
@@ -338,7 +338,7 @@ static bool schema_id_read(struct reader *reader, const char *name, uint32_t *ou
     struct records_span json;
     int64_t id = 0;
 
-    if (!records_json_value(&reader->in, &json)) {
+    if (!sti_json_value(&reader->in, &json.data, &json.len)) {
         return false;
     }
 

@@ -13,6 +13,7 @@
 
 #include "records.h"
 #include "streamit/alloc.h"
+#include "streamit/json.h"
 
 enum records_part { RECORDS_KEY, RECORDS_VALUE, RECORDS_PARTS };
 
@@ -116,27 +117,8 @@ void records_encode_cancel(struct records_post *post);
 
 /* ---- json_in.c ---- */
 
-enum { RECORDS_JSON_DEPTH_MAX = 1000 };
-
-/* Reads JSON (RFC 8259). Each function skips white space first. After an error `expected` says what
- * must stand at `at`. */
-struct records_scanner {
-    const char *at, *end;
-    const char *expected;
-    bool has_space; /* between the tokens of the last value */
-};
-
-/* Take a character if it is next. Otherwise there is no error. */
-bool records_json_take(struct records_scanner *in, char c);
-/* Go to element `index` of the array or object that is open. @return false at its end, or after an
- * error */
-bool records_json_more(struct records_scanner *in, size_t index, char closer);
-/* Take the name of a member, with its quotes, and its colon. */
-bool records_json_name(struct records_scanner *in, struct records_span *name);
-bool records_json_value(struct records_scanner *in, struct records_span *value);
-
-/* Check that a text is one JSON value.
- * @param value  out: the text without the white space around it
+/* Check that a text is one JSON value, with no white space after it.
+ * @param value  out: the text without the white space before it
  * @return STI_OK; STI_E_INVALID_ARGUMENT, with the position in the message */
 int records_json_check(struct records_span text, struct records_span *value, struct sti_err *err);
 
