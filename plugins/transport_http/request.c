@@ -316,6 +316,28 @@ static void on_timer(struct http_alarm *alarm)
     http_request_settle(request);
 }
 
+static int api_charge(const struct sti_http_request *api, size_t len, struct sti_err *err)
+{
+    struct http_request *request = request_of(api);
+    size_t old = request->handler_bytes;
+
+    if (!may_call(request)) {
+        return STI_OK;
+    }
+    if (len > old && len > HTTP_SMALL_BYTES) {
+        enum pool_verdict verdict =
+            pool_check(request->account, len - old, request->body.len + old);
+        if (verdict != POOL_OK) {
+            return pool_refusal(request->account, verdict, STI_E_THROTTLED, err);
+        }
+    }
+
+    pool_give(request->account, old);
+    pool_force(request->account, len);
+    request->handler_bytes = len;
+    return STI_OK;
+}
+
 /* ---- streams --------------------------------------------------------------------------------- */
 
 static void api_begin_stream(const struct sti_http_request *api, const char *content_type)
@@ -650,6 +672,7 @@ struct http_request *http_request_new(struct http_listener *listener, const char
                                              .state = request->state,
                                              .peer = request->peer,
                                              .body = "",
+                                             .charge = api_charge,
                                              .respond = api_respond,
                                              .fail = api_fail,
                                              .add_header = api_add_header,
@@ -665,6 +688,7 @@ struct http_request *http_request_new(struct http_listener *listener, const char
                                              .open_client = api_open_client,
                                              .begin_stream = api_begin_stream,
                                              .end_stream = api_end_stream};
+    request->api.body_len_max = (size_t)listener->conf->max_message_bytes;
     request->target_error = httpd_parse_target(target, &request->api, &request->target_memory);
 
     request->refs = 1;
