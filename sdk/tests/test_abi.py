@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import urllib.request
 from pathlib import Path
 from unittest import mock
 
@@ -174,6 +175,8 @@ plugins: {{
   objects: {{ file = "{0}/objects.so"; path = "{0}/store"; }};
   peer: {{ file = "{0}/peer.so"; through = "peer_grpc"; }};
   transport: {{ file = "{0}/transport.so"; port = 0; }};
+  http: {{ file = "{0}/http.so"; }};
+  transport_http: {{ handler = "http"; host = "127.0.0.1"; port = 0; }};
   peer_grpc: {{ host = "127.0.0.1"; port = 0; }};
   transport_grpc: {{ port = 0; }};
 }};
@@ -229,6 +232,7 @@ class FrozenHeaders(harness.TestCase):
         self.build("memory", *ROOT.glob("plugins/storage_memory/*.c"))
         for name in ("storage", "metadata", "replication", "assignment", "metrics", "objects", "peer", "transport"):
             self.build(name, SDK / f"template/{name}.c")
+        self.build("http", SDK / "template/http.c")
         os.mkdir(self.path("store"))
         Path(self.path("node.cfg")).write_text(CONFIG.format(self.folder))
 
@@ -238,6 +242,8 @@ class FrozenHeaders(harness.TestCase):
             self.cli(node, "produce", "--topic", engine, data=b"hello\n")
             read = self.cli(node, "consume", "--topic", engine, "--group", engine, "--from", "beginning", "--count", 1)
             self.assertEqual(read.out, "hello\n")
+        with urllib.request.urlopen(f"http://{node.listeners['transport_http']}/topics/memory") as response:
+            self.assertEqual(response.read(), b"hello\n")
         self.assertEqual(node.stop(), 0)
 
 

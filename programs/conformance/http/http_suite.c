@@ -5,6 +5,7 @@
  * The file has one request on each line:
  *
  *     METHOD TARGET [CONTENT-TYPE BODY]
+ *     GET TARGET [ACCEPT]
  */
 #include <malloc.h>
 #include <pthread.h>
@@ -64,6 +65,8 @@ static void end(struct conform *conform)
     conform_stop(conform);
     CONFORM_EXPECT(memory_requests_held() == 0, "%llu requests are still held after `stop`",
                    (unsigned long long)memory_requests_held());
+    CONFORM_EXPECT(memory_clients_open() == 0, "%llu clients of the gateway are open after `stop`",
+                   (unsigned long long)memory_clients_open());
     free(inputs.text);
 }
 
@@ -257,7 +260,7 @@ static void case_replace(struct conform *conform)
 
 static const struct conform_case cases[] = {
     {.name = "responses",
-     .promise = "each request gets a response, and a success waits for its records",
+     .promise = "each request gets a response or a stream, and a success waits for its records",
      .run = case_responses},
     {.name = "failures",
      .promise = "records and subscriptions may fail, and a read may find nothing",

@@ -4,11 +4,13 @@
 #include <pthread.h>
 #include <stdatomic.h>
 
+#include "../transport/transport_suite.h"
 #include "lib/base/timespec.h"
 #include "lib/base/xalloc.h"
 #include "lib/httpd/parse.h"
 
 enum { STEPS_MAX = 100000, TIMERS_MAX = 100, RECORD_KINDS = 3, LONG_VALUE_BYTES = 5000 };
+enum { STREAM_STEPS = 20 }; /* then the listener ends a stream, which may be endless */
 
 struct run {
     struct sti_http_request api; /* first */
@@ -22,12 +24,13 @@ struct run {
     size_t results;
     bool has_subscribed, is_subscribed, has_timer;
     uint32_t syncs, records, timers;
+    size_t charged;
 
     pthread_mutex_t mu;
     pthread_cond_t changed;
-    uint32_t holds; /* @locks mu, as the next two */
-    int status;
-    bool is_closed;
+    uint32_t holds; /* @locks mu, as the following fields */
+    int status;     /* of a stream: 0 until its end */
+    bool is_closed, is_stream, is_woken, is_held_back;
 
     max_align_t state[];
 };
@@ -53,6 +56,11 @@ static void run_free(struct run *run)
     alive--;
 }
 
+uint64_t memory_clients_open(void)
+{
+    return (uint64_t)transport_broker.open_clients;
+}
+
 uint64_t memory_requests_held(void)
 {
     return alive;
@@ -68,7 +76,7 @@ static struct run *enter(const struct sti_http_request *api, const char *call, b
     pthread_mutex_lock(&run->mu);
     CONFORM_EXPECT(current == run || any_thread,
                    "`%s` was called outside of the request's callbacks", call);
-    CONFORM_EXPECT(current == run || run->holds > 0,
+    CONFORM_EXPECT(current == run || run->holds > 0 || (run->is_stream && !run->is_closed),
                    "`%s` was called outside of a callback, and without `hold`", call);
     return run;
 }
@@ -93,10 +101,20 @@ static void touch(const void *data, size_t len)
     }
 }
 
+/* As `enter`, for a call that changes the head of the response. */
+static struct run *enter_head(const struct sti_http_request *api, const char *call, bool any_thread)
+{
+    struct run *run = enter(api, call, any_thread);
+
+    CONFORM_EXPECT(!run->is_stream || run->status != 0, "`%s` was called after `begin_stream`",
+                   call);
+    return run;
+}
+
 static void on_respond(const struct sti_http_request *api, int status, const char *content_type,
                        const void *body, size_t len)
 {
-    struct run *run = enter(api, "respond", true);
+    struct run *run = enter_head(api, "respond", true);
 
     CONFORM_EXPECT(status >= 200 && status <= 599, "the status %d is not from 200 to 599", status);
     CONFORM_EXPECT(content_type == NULL || httpd_may_add_header("Content-Type", content_type),
@@ -117,23 +135,90 @@ static void on_fail(const struct sti_http_request *api, int status, int error_co
 {
     (void)error_code;
 
-    CONFORM_EXPECT(status >= 400 && message != NULL,
-                   "`fail` needs a status from 400, and a message");
-    on_respond(api, status, NULL, message, strlen(message));
+    CONFORM_EXPECT(status >= 400 && status <= 599 && message != NULL,
+                   "`fail` needs a status from 400 to 599, and a message");
+    touch(message, strlen(message));
+
+    struct run *run = enter(api, "fail", true);
+    if (run->status == 0 && !run->is_closed) {
+        run->status = status;
+    }
+    leave(run);
 }
 
 static void on_add_header(const struct sti_http_request *api, const char *name, const char *value)
 {
     CONFORM_EXPECT(name != NULL && value != NULL && httpd_may_add_header(name, value),
                    "a header has a line break, or a name that is not allowed");
-    leave(enter(api, "add_header", true));
+    leave(enter_head(api, "add_header", true));
 }
 
 static bool on_write(const struct sti_http_request *api, const void *data, size_t len)
 {
     touch(data, len);
-    leave(enter(api, "write", true));
-    return !run_of(api)->fate.lacks_memory;
+
+    struct run *run = enter(api, "write", true);
+    bool has_room = !run->fate.lacks_memory;
+    run->is_held_back = !has_room;
+    leave(run);
+    return has_room;
+}
+
+static void on_begin_stream(const struct sti_http_request *api, const char *content_type)
+{
+    struct run *run = enter_head(api, "begin_stream", false);
+
+    CONFORM_EXPECT(content_type == NULL || httpd_may_add_header("Content-Type", content_type),
+                   "the content type has a line break");
+    run->is_stream = true;
+    leave(run);
+}
+
+static void on_end_stream(const struct sti_http_request *api)
+{
+    struct run *run = enter(api, "end_stream", true);
+
+    if (run->status == 0 && !run->is_closed) {
+        CONFORM_EXPECT(run->is_stream, "`end_stream` was called without `begin_stream`");
+        run->status = 200;
+    }
+    leave(run);
+}
+
+static void on_wake(const struct sti_http_request *api)
+{
+    struct run *run = run_of(api);
+
+    pthread_mutex_lock(&run->mu);
+    run->is_woken = true;
+    leave(run);
+}
+
+static int on_charge(const struct sti_http_request *api, size_t len, struct sti_err *err)
+{
+    struct run *run = run_of(api);
+
+    leave(enter(api, "charge", false));
+    if (run->fate.lacks_memory && len > run->charged) {
+        return sti_err_set(err, STI_E_THROTTLED, "the suite has no memory for this client");
+    }
+    run->charged = len;
+    return STI_OK;
+}
+
+static int on_open_client(const struct sti_http_request *api,
+                          const struct sti_gateway_callbacks *callbacks, void *user,
+                          struct sti_gateway_client **out, struct sti_err *err)
+{
+    const struct sti_gateway_login login = {
+        .struct_size = sizeof login, .listener = CONFORM_SUBJECT, .peer = api->peer};
+
+    leave(enter(api, "open_client", false));
+    if (run_of(api)->fate.error == STI_E_UNAUTHENTICATED) {
+        *out = NULL;
+        return sti_err_set(err, STI_E_UNAUTHENTICATED, "the suite has revoked this login");
+    }
+    return transport_gateway.open(NULL, &login, callbacks, user, out, err);
 }
 
 static void on_hold(const struct sti_http_request *api)
@@ -211,7 +296,7 @@ static int64_t on_position(const struct sti_http_request *api, int32_t partition
 
 #define CALL(run, slot, ...)                                                                       \
     do {                                                                                           \
-        if ((run)->handler->slot != NULL) {                                                        \
+        if (STI_IFACE_HAS((run)->handler, slot)) {                                                 \
             current = (run);                                                                       \
             (run)->handler->slot(__VA_ARGS__);                                                     \
             current = NULL;                                                                        \
@@ -262,9 +347,33 @@ static void subscription_fail(struct run *run, int status)
     }
 }
 
+/* Run `writable` or `woken`, if one is due. A wake-up is no reason for a request to wait. */
+static bool news_deliver(struct run *run)
+{
+    pthread_mutex_lock(&run->mu);
+    bool waits = run->is_stream || run->holds > 0 || run->has_timer || run->is_subscribed ||
+                 unpublished(run) > 0;
+    bool is_woken = waits && run->is_woken;
+    bool is_writable = !is_woken && run->is_stream && run->is_held_back;
+    run->is_woken &= !is_woken;
+    run->is_held_back &= !is_writable;
+    pthread_mutex_unlock(&run->mu);
+
+    if (is_woken) {
+        CALL(run, woken, &run->api);
+    } else if (is_writable) {
+        CALL(run, writable, &run->api);
+    }
+    return is_woken || is_writable;
+}
+
 /* Run the next callback. @return false if the request waits for none */
 static bool step(struct run *run)
 {
+    if (news_deliver(run)) {
+        return true;
+    }
+
     if (unpublished(run) > 0) {
         result_deliver(run);
     } else if (run->is_subscribed && run->fate.error != STI_OK) {
@@ -294,7 +403,7 @@ static int status_of(struct run *run)
     return status;
 }
 
-/* Wait until another thread of the handler responds. */
+/* Wait until another thread of the handler responds, or wakes the request. */
 static void holder_wait(struct run *run, uint32_t timeout_s)
 {
     const struct timespec end = timespec_in_ms(CLOCK_REALTIME, timeout_s * 1000);
@@ -302,6 +411,9 @@ static void holder_wait(struct run *run, uint32_t timeout_s)
     pthread_mutex_lock(&run->mu);
     while (run->status == 0) {
         CONFORM_EXPECT(run->holds > 0, "the request has no response, and waits for nothing");
+        if (run->is_woken) {
+            break;
+        }
         CONFORM_EXPECT(pthread_cond_timedwait(&run->changed, &run->mu, &end) == 0,
                        "a request that is held gets no response in %u s", timeout_s);
     }
@@ -337,11 +449,18 @@ static struct run *run_new(const struct conform *conform, const struct memory_in
                                          .publish = on_publish,
                                          .subscribe = on_subscribe,
                                          .sync = on_sync,
-                                         .position = on_position};
+                                         .position = on_position,
+                                         .wake = on_wake,
+                                         .open_client = on_open_client,
+                                         .begin_stream = on_begin_stream,
+                                         .end_stream = on_end_stream,
+                                         .charge = on_charge,
+                                         .body_len_max = 8 << 20};
 
     run->headers[0] = (struct sti_http_field){"host", "localhost", strlen("localhost")};
     if (input->content_type != NULL) {
-        run->headers[1] = (struct sti_http_field){"content-type", xstrdup(input->content_type),
+        const char *name = strcmp(input->method, "GET") == 0 ? "accept" : "content-type";
+        run->headers[1] = (struct sti_http_field){name, xstrdup(input->content_type),
                                                   strlen(input->content_type)};
     }
 
@@ -367,7 +486,10 @@ struct memory_outcome memory_request_run(const struct conform *conform,
     CALL(run, request, &run->api);
     while (status_of(run) == 0 && outcome.steps != fate->end_after) {
         CONFORM_EXPECT(++outcome.steps < STEPS_MAX, "the request never gets its response");
-        if (!step(run)) {
+        bool has_stepped = step(run);
+        if (run->is_stream && (!has_stepped || outcome.steps >= STREAM_STEPS)) {
+            on_end_stream(&run->api);
+        } else if (!has_stepped) {
             outcome.was_held = true;
             holder_wait(run, conform->response_s);
         }

@@ -103,7 +103,7 @@ endforeach()
 
 # The same of streamit.http. These wrap no other plugin.
 streamit_mutant(none_http none http_none)
-foreach(bug blocks failure_ignored header_injected leak never_released success_early)
+foreach(bug blocks failure_ignored header_injected leak never_released stream_not_begun stream_responds success_early wake_only)
   streamit_mutant(http_${bug} http_${bug} http_none)
 endforeach()
 

@@ -85,12 +85,15 @@ enum bug {
     BUG_protocol_split_ignored,       /* each piece is a message */
     BUG_protocol_used_too_much,       /* a long line is skipped too far */
 
-    BUG_http_blocks,          /* request sleeps */
-    BUG_http_failure_ignored, /* a refused record gets no response */
-    BUG_http_header_injected, /* a segment of the path becomes a header */
-    BUG_http_leak,            /* only published frees the state */
-    BUG_http_never_released,  /* hold has no release */
-    BUG_http_success_early,   /* it responds 200 before published */
+    BUG_http_blocks,           /* request sleeps */
+    BUG_http_failure_ignored,  /* a refused record gets no response */
+    BUG_http_header_injected,  /* a segment of the path becomes a header */
+    BUG_http_leak,             /* only published frees the state */
+    BUG_http_never_released,   /* hold has no release */
+    BUG_http_stream_not_begun, /* a failure ends a stream that has not begun */
+    BUG_http_stream_responds,  /* a slow reader of a stream gets `respond` */
+    BUG_http_success_early,    /* it responds 200 before published */
+    BUG_http_wake_only,        /* it expects `woken` without a reason to wait */
 
     BUG_identity_blocks,          /* still_valid sleeps */
     BUG_identity_done_twice,      /* an unknown user gets two answers */

@@ -1,4 +1,5 @@
-/* http_mutant.c -- an HTTP handler that publishes each body, with one planted bug. */
+/* http_mutant.c -- an HTTP handler with one planted bug. It publishes each body, and a GET gets a
+ * stream. */
 #include <stdlib.h>
 #include <unistd.h>
 
@@ -26,6 +27,14 @@ static void on_request(const struct sti_http_request *request)
         request->hold(request);
     }
 
+    if (strcmp(request->method, "GET") == 0) {
+        if (!IS(wake_only)) {
+            request->begin_stream(request, "text/plain");
+        }
+        request->wake(request);
+        return;
+    }
+
     request->publish(request, &message, 0);
     if (IS(success_early)) {
         request->respond(request, 200, NULL, NULL, 0);
@@ -40,8 +49,18 @@ static void on_published(const struct sti_http_request *request, uint64_t tag, i
     if (IS(leak)) {
         free(*(void **)request->state);
     }
+    if (status != STI_OK && IS(stream_not_begun)) {
+        request->end_stream(request);
+    }
     if (status == STI_OK || !IS(failure_ignored)) {
         request->respond(request, sti_http_status_of(err), NULL, NULL, 0);
+    }
+}
+
+static void on_woken(const struct sti_http_request *request)
+{
+    if (!request->write(request, "news", strlen("news")) && IS(stream_responds)) {
+        request->respond(request, 429, NULL, NULL, 0);
     }
 }
 
@@ -56,7 +75,8 @@ static const struct sti_http handler = {.iface = STI_HTTP_IFACE,
                                         .state_size = sizeof(void *),
                                         .request = on_request,
                                         .closed = on_closed,
-                                        .published = on_published};
+                                        .published = on_published,
+                                        .woken = on_woken};
 
 STI_HTTP_PLUGIN("mutant", "0.1.0", "Apache-2.0", "An HTTP handler with one bug planted.", handler,
                 NULL, 0);
