@@ -1,14 +1,16 @@
 #!/usr/bin/python3
-"""The plugin http_records beside a bare libmicrohttpd server, in about 40 seconds:
+"""The plugin http_records beside a bare libmicrohttpd server, in about a minute:
 
-    ninja -C build programs raw_http && bench/http_posts.py [SECONDS] [--write]
+    ninja -C build programs raw_http && bench/http_posts.py [SECONDS] [--beside OLD_BUILD [--only-many]] [--write]
 
 It measures the memory and the threads for 1,000 reads that wait. Then wrk posts single records of 100 bytes over 50
 connections, for SECONDS (default 3) in each round. The bare server runs with one thread and with one for each core, and
-the faster one counts. STREAMIT_BUILD selects another build.
+the faster one counts. With --beside, it compares the CPU time of two builds for a post of 1,000 records. Each node has
+the schema registry with a subject for another topic. STREAMIT_BUILD selects another build.
 """
 
 import contextlib
+import json
 import os
 import re
 import shutil
@@ -19,18 +21,20 @@ import measure  # first: it sets the path
 
 import harness
 import http_records
+import registry_case
 import report
 
 READS, CONNECTIONS, ROUNDS = 1000, 50, 3
+MANY, MANY_POSTS, MANY_ROUNDS = 1000, 100, 7
 SETTINGS = f"wrk posts single records of 100 B. The bare server is baselines/http.c. Medians of {ROUNDS} rounds."
 WRK_SCRIPT = 'wrk.method = "POST"; wrk.body = string.rep("x", 100); wrk.headers["Content-Type"] = "text/plain"'
 
 
-def start_streamit(stack, folder):
-    node = harness.Node(
-        folder, sets=measure.ONROLL, config=harness.with_plugins(folder, http_records.instances())
-    ).start()
-    stack.callback(node.kill)
+def start_streamit(stack, folder, name="node", build=harness.BUILD):
+    config = harness.with_plugins(folder, http_records.instances() + registry_case.instances())
+    node = harness.Node(folder, name, sets=measure.ONROLL, config=config)
+    node.daemon = os.path.abspath(os.path.join(build, "bin", "streamitd"))
+    stack.callback(node.start().kill)
     for topic in "idle", "bench":
         measure.run([harness.CLI, "--server", node.server, "topic", "create", topic, "--partitions", 1])
     return node
@@ -95,15 +99,53 @@ def posts(figures, servers, client, script, seconds):
     figures.add("ratio of the rates", statistics.median(ratios))
 
 
+def many_cpu_us(node: harness.Node, body: str) -> float:
+    """Microseconds of the node's CPU time for one post."""
+    with contextlib.closing(http_records.Client(node)) as client:
+        before = measure.cpu_s(node.process.pid)
+        for _ in range(MANY_POSTS):
+            text = client.send("POST", "/topics/bench", body, content_type=http_records.JSON).connection.getresponse()
+            assert text.read().count(b'"error":null') == MANY, "records are missing"
+        return (measure.cpu_s(node.process.pid) - before) / MANY_POSTS * 1e6
+
+
+def many(figures: report.Report, nodes: list[harness.Node]) -> None:
+    """The orders have about 100 bytes, and a key."""
+    records = [
+        {"key": f"user-{i}", "value": {"id": i, "item": f"item-{i % 97}", "total": i / 4, "note": "x" * 48}}
+        for i in range(MANY)
+    ]
+    for node in nodes:
+        with registry_case.Api(node) as registry:
+            registry.register("other-value", '"string"')
+
+    for name, separators in ("compact", (",", ":")), ("with spaces", None):
+        body = json.dumps({"records": records}, separators=separators)
+        rounds = [[many_cpu_us(node, body) for node in nodes] for _ in range(MANY_ROUNDS)]
+        figures.add(f"CPU, {name}", statistics.median(new for new, _ in rounds), "us")
+        figures.add("ratio to the other build", statistics.median(new / old for new, old in rounds))
+
+
 def main():
     parser = report.parser(__doc__)
     parser.add_argument("seconds", nargs="?", type=int, default=3, metavar="SECONDS")
+    parser.add_argument("--beside", metavar="OLD_BUILD")
+    parser.add_argument("--only-many", action="store_true", help="leave out the reads and the single records")
     options = parser.parse_args()
-    if not shutil.which("wrk"):
+    if options.only_many and not options.beside:
+        parser.error("--only-many needs --beside")
+    if not options.only_many and not shutil.which("wrk"):
         sys.exit("wrk is missing: run tools/install-deps.sh bench")
 
     with measure.workplace(options.dir) as folder, contextlib.ExitStack() as stack:
         figures = report.Report("http", "Records over HTTP", SETTINGS, folder, options.write)
+        if options.beside:
+            with contextlib.ExitStack() as pair, figures.part("many", f"a post of {MANY:,} records"):
+                builds = {"new": harness.BUILD, "old": options.beside}
+                many(figures, [start_streamit(pair, folder, *each) for each in builds.items()])
+        if options.only_many:
+            return
+
         node = start_streamit(stack, folder)
         client = stack.enter_context(contextlib.closing(http_records.Client(node)))
         with figures.part("reads", f"{READS:,} reads that wait"):
