@@ -452,6 +452,7 @@ int service_decode(void *self, struct sti_serde_decode *decode, struct sti_err *
                                        .inflated_max = decode->inflated_max}};
 
     decode->filter_position = decode->undecided_count = 0;
+    decode->has_refusal = false;
     return call_begin(self, &call, err);
 }
 

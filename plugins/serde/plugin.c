@@ -149,7 +149,8 @@ static const struct sti_serde serde = {.iface = {.struct_size = sizeof serde,
                                                  .id = STI_SERDE_ID},
                                        .decode = service_decode,
                                        .encode = service_encode,
-                                       .describe = service_describe};
+                                       .describe = service_describe,
+                                       .may_read = service_may_read};
 static const struct sti_iface *const provides[] = {&serde.iface, NULL};
 
 static const struct sti_lifecycle life = {.struct_size = sizeof life,

@@ -106,6 +106,10 @@ int call_schema_get(struct call *call, const struct wire_need *need, char **json
         return postpone(call, err);
     }
 
+    if (call->decode != NULL) {
+        call->decode->has_refusal = true;
+    }
+
     /* Callers take that status for a node without a registry. */
     if (rc == STI_E_UNSUPPORTED && source->lookup.instance != NULL) {
         err->code = STI_E_INVALID_ARGUMENT;
@@ -115,6 +119,31 @@ int call_schema_get(struct call *call, const struct wire_need *need, char **json
         buffer_put(&source->refusals, &(struct refusal){*id, *err}, sizeof(struct refusal));
     }
     return err->code;
+}
+
+static void on_unused_schema(void *arg, const char *json)
+{
+    (void)arg, (void)json;
+}
+
+bool service_may_read(void *self, const struct sti_request *request, const char *topic,
+                      const struct sti_schema_id *id)
+{
+    const struct service *service = self;
+    struct schema_lookup lookup;
+    struct sti_err err;
+    char client[CLIENT_NAME_SIZE];
+
+    client_name_of(request, client);
+    struct sti_schema_query query = {.struct_size = sizeof query,
+                                     .id = id->number,
+                                     .guid = id->has_guid ? id->guid : NULL,
+                                     .since_us = 1, /* a missing id needs no proof */
+                                     .avoids_download = true,
+                                     .client = client,
+                                     .visit = on_unused_schema};
+    return schema_lookup_init(&lookup, service->host, request, topic, &err) == STI_OK &&
+           schema_lookup_get(&lookup, &query, &err) == STI_OK;
 }
 
 void call_schemas_free(struct call *call)

@@ -82,5 +82,8 @@ int exchange_run(struct call *call, struct exchange *exchange, struct sti_err *e
 int call_schema_get(struct call *call, const struct wire_need *need, char **json,
                     struct sti_err *err);
 void call_schemas_free(struct call *call);
+/* Implements sti_serde.may_read. */
+bool service_may_read(void *self, const struct sti_request *request, const char *topic,
+                      const struct sti_schema_id *id);
 
 #endif /* SERDE_SERVICE_H */

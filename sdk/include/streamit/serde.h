@@ -24,6 +24,7 @@
 #include "streamit/plugin.h"
 #include "streamit/record_batch.h"
 #include "streamit/request.h"
+#include "streamit/schema_id.h"
 
 #ifdef __cplusplus
 extern "C" {
@@ -112,6 +113,7 @@ struct sti_serde_decode {
     uint32_t undecided_count;
     int64_t undecided_offset;
     struct sti_err undecided_err;
+    bool has_refusal; /* a schema was missing or forbidden, so another client may get other rows */
 };
 
 /* ---- encoding */
@@ -157,6 +159,10 @@ struct sti_serde {
      *
      *     {"format": "Protobuf", "messages": [{"name": "shop.Order", "outline": TEXT}, ...]} */
     int (*describe)(void *self, struct sti_serde_encode *call, struct sti_err *err);
+    /* True if `decode` would give this client the schema now. Ask before you show it rows that were
+     * decoded for another client. It starts no work, so false may also mean "not known yet". */
+    bool (*may_read)(void *self, const struct sti_request *request, const char *topic,
+                     const struct sti_schema_id *id);
 };
 
 /* The vtable of a binding of this interface. */
