@@ -43,6 +43,7 @@ static const struct {
     [FORWARD_READ] = {BROKER_LANE_READS, 4000},
     [FORWARD_FIND_END] = {BROKER_LANE_READS, 4000},
     [FORWARD_WAIT] = {BROKER_LANE_WAITS, 4000},
+    [FORWARD_FIND_TIME] = {BROKER_LANE_READS, 15000},
 };
 
 void forward_init(struct forward *forward, struct broker *broker, const struct sti_request *request)
@@ -107,6 +108,12 @@ static bool is_append(const struct forward *forward)
     return forward->operation == FORWARD_APPEND || forward->operation == FORWARD_DEAD_LETTERS;
 }
 
+static bool wants_records(const struct forward *forward)
+{
+    return forward->operation == FORWARD_READ ||
+           (forward->operation == FORWARD_WAIT && forward->last_epoch == FORWARD_WITH_RECORDS);
+}
+
 static void finish(struct forward *forward, int status, const struct sti_err *err)
 {
     forward->result.status = status;
@@ -161,7 +168,8 @@ static void on_fetched(struct sti_fetch *call)
     struct forward *forward = call->user;
     const struct sti_fetch_row *row = &forward->read;
 
-    if (forward->operation == FORWARD_WAIT) {
+    if (forward->operation == FORWARD_WAIT &&
+        (!wants_records(forward) || row->bytes > FORWARD_READ_BYTES)) {
         forward_release(forward);
     }
     forward->result.start = row->log_start;
@@ -181,7 +189,7 @@ static int fetch_here(struct forward *forward, struct sti_err *err)
                                   .partition = forward->partition,
                                   .topic = "",
                                   .offset = forward->offset,
-                                  .max_bytes = waits ? 1 : FORWARD_READ_BYTES,
+                                  .max_bytes = wants_records(forward) ? FORWARD_READ_BYTES : 1,
                                   .leader_epoch = -1,
                                   .last_epoch = waits ? -1 : forward->last_epoch};
     memcpy(row->topic_id, forward->topic_id, sizeof row->topic_id);
@@ -195,7 +203,8 @@ static int fetch_here(struct forward *forward, struct sti_err *err)
                                .done = on_fetched,
                                .user = forward};
     if (waits) {
-        call->flags = BROKER_FETCH_NESTED; /* its batch is dropped, so it is not counted */
+        /* Its batches are dropped, or counted for the clients that get them. */
+        call->flags = BROKER_FETCH_NESTED | (wants_records(forward) ? STI_FETCH_MEMORY : 0);
         call->request = &broker_internal_request;
         call->max_wait_ms = timeout_ms;
     } else {
@@ -209,16 +218,26 @@ static int fetch_here(struct forward *forward, struct sti_err *err)
 static void on_listed(struct sti_list_offsets *call)
 {
     struct forward *forward = call->user;
-    const struct sti_list_offsets_row *row = &forward->list.row;
+    const struct sti_list_offsets_row *end = &forward->list.end, *start = &forward->list.start;
 
-    forward->result.end = row->offset;
-    forward->read.diverging_epoch = row->leader_epoch + 1; /* see forward_end_epoch */
+    forward->result.end = end->offset;
+    forward->read.diverging_epoch = end->leader_epoch + 1; /* see forward_end_epoch */
+    if (start->status == STI_OK) {
+        forward->result.start = start->offset >= 0 ? start->offset : end->offset;
+    }
+
+    /* The end alone is a result, but a search must succeed. */
+    bool has_searched = forward->operation == FORWARD_FIND_TIME && end->status == STI_OK;
+    const struct sti_list_offsets_row *row = has_searched ? start : end;
+    forward->result.retry_after_ms = row->retry_after_ms;
     finish(forward, row->status, &row->err);
 }
 
-static int find_end_here(struct forward *forward, struct sti_err *err)
+/* The end comes first, so no record can slip between it and a search that finds nothing. */
+static int find_here(struct forward *forward, struct sti_err *err)
 {
-    struct sti_list_offsets_row *row = &forward->list.row;
+    struct sti_list_offsets_row *row = &forward->list.end;
+    bool searches = forward->operation == FORWARD_FIND_TIME;
 
     *row = (struct sti_list_offsets_row){.struct_size = sizeof *row,
                                          .partition = forward->partition,
@@ -228,14 +247,25 @@ static int find_end_here(struct forward *forward, struct sti_err *err)
                                          .known_epoch = -1};
     memcpy(row->topic_id, forward->topic_id, sizeof row->topic_id);
 
+    forward->list.start = *row;
+    forward->list.start.timestamp_ms = searches ? MAX(forward->offset, 0) : STI_OFFSET_EARLIEST;
+
     forward->list.rows[0] = row;
+    forward->list.rows[1] = &forward->list.start;
     forward->list.call = (struct sti_list_offsets){.struct_size = sizeof forward->list.call,
-                                                   .row_count = 1,
+                                                   .row_count = 2,
                                                    .request = &broker_internal_request,
                                                    .rows = forward->list.rows,
                                                    .done = on_listed,
                                                    .user = forward};
-    return broker_find_end(forward->broker, &forward->list.call, err);
+    if (!searches) {
+        return broker_find_end(forward->broker, &forward->list.call, err);
+    }
+
+    forward->list.call.request = &forward->request;
+    forward->request.deadline_us =
+        forward->request.received_us + (uint64_t)operations[FORWARD_FIND_TIME].timeout_ms * 1000;
+    return broker_list_offsets(forward->broker, &forward->list.call, err);
 }
 
 static int run_here(struct forward *forward, struct sti_err *err)
@@ -245,8 +275,7 @@ static int run_here(struct forward *forward, struct sti_err *err)
     if (is_append(forward)) {
         return append_here(forward, err);
     }
-    return forward->operation == FORWARD_FIND_END ? find_end_here(forward, err)
-                                                  : fetch_here(forward, err);
+    return forward_finds(forward) ? find_here(forward, err) : fetch_here(forward, err);
 }
 
 /* ---- on another node ------------------------------------------------------------------------ */
@@ -314,7 +343,7 @@ static int response_decode(struct forward *forward, struct cursor in, struct sti
         return status;
     }
 
-    bool has_records = forward->operation == FORWARD_READ && in.left > 0;
+    bool has_records = wants_records(forward) && in.left > 0;
     if (has_records && !records_decode(forward, &in, aborted_count)) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory for the records of a read");
     }

@@ -16,11 +16,18 @@ enum forward_operation {
     FORWARD_APPEND = 0,       /* append `batch` with acks=quorum */
     FORWARD_DEAD_LETTERS = 1, /* the same, and sync it if the partition has one replica */
     FORWARD_READ = 2,         /* read committed records from `offset`, and wait for no new ones */
-    /* These two return only `end`. They run as the node itself, without rules and quotas. */
+    /* These two return `start` and `end`. They run as the node itself, without rules and quotas. */
     FORWARD_FIND_END = 3,
     FORWARD_WAIT = 4, /* until `end` is beyond `offset`, but only for a few seconds */
+    /* As FORWARD_FIND_END, but as the client. `offset` is a time, and `start` becomes the first
+     * offset at or after it, or else the end. A leader that runs 0.6.0 refuses it. */
+    FORWARD_FIND_TIME = 5,
     FORWARD_OPERATIONS
 };
+
+/* As `last_epoch` of FORWARD_WAIT: also return the new records, unless they exceed
+ * FORWARD_READ_BYTES. A leader that runs 0.6.0 returns none. */
+#define FORWARD_WITH_RECORDS (-2)
 
 struct forward_result {
     /* That of the partition in the broker's call. A node that cannot be reached gives a retriable
@@ -62,7 +69,7 @@ struct forward {
         } fetch;
         struct {
             struct sti_list_offsets call;
-            struct sti_list_offsets_row row, *rows[1];
+            struct sti_list_offsets_row end, start, *rows[2];
         } list;
         struct {
             struct sti_peer_call call;
@@ -84,6 +91,11 @@ void forward_find_leader(struct forward *forward);
 void forward_send(struct forward *forward);
 /* Release the records of a read. It may be called again. */
 void forward_release(struct forward *forward);
+/* True if the operation looks up offsets, and returns no records. */
+static inline bool forward_finds(const struct forward *forward)
+{
+    return forward->operation == FORWARD_FIND_END || forward->operation == FORWARD_FIND_TIME;
+}
 /* After FORWARD_FIND_END: no record before the end has a higher epoch. -1: the leader has not told. */
 static inline int32_t forward_end_epoch(const struct forward *forward)
 {

@@ -15,8 +15,9 @@ struct broker_gateway {
     /* For STI_PARTITION_SPREAD. Each topic uses the counter that its random ID selects. */
     _Atomic uint32_t turns[GATEWAY_TURNS];
     pthread_mutex_t tails_mu;
-    struct list members;     /* of consumer groups: see group.c. @locks tails_mu */
-    struct hash_table tails; /* see tail.c. @locks tails_mu */
+    struct list members;           /* of consumer groups: see group.c. @locks tails_mu */
+    struct hash_table tails;       /* see tail.c. @locks tails_mu */
+    _Atomic uint64_t recent_bytes; /* of all tails: see recent.c */
 };
 
 extern const struct sti_gateway broker_gateway_vtable;

@@ -114,16 +114,19 @@ struct gateway_subscription {
     int32_t partition; /* or STI_PARTITION_ALL */
     bool awaits_topic;
     bool is_followed; /* it comes from `follow`, so it has topic_id from the start */
-    int32_t from_epoch;
-    bool is_admitted;  /* it was audited and charged */
-    bool is_confirmed; /* `subscribed` has run */
-    bool is_removed;   /* it is freed when no callback uses it */
+    uint32_t flags;   /* this and the next fields are those of struct sti_gateway_start */
+    int32_t from_epoch, place_count, first_partition;
+    struct sti_gateway_place *places;
+    int64_t last, since_ms; /* the time is -1 if there is none */
+    bool is_admitted;       /* it was audited and charged */
+    bool is_confirmed;      /* `subscribed` has run */
+    bool is_removed;        /* it is freed when no callback uses it */
     int32_t position_count;
     int32_t unknown_count;           /* positions whose offset is STI_FROM_END */
     uint8_t topic_id[16];            /* of the positions, unless it has a pattern */
     struct gateway_member *member;   /* NULL unless a group assigns its partitions */
     struct gateway_pattern *pattern; /* NULL unless `topic` is an expression */
-    struct gateway_position *only;   /* NULL unless it is followed, and has its position */
+    struct gateway_position *only;   /* NULL unless it follows one partition */
     struct gateway_syncs syncs;
     char topic[];
 };
@@ -166,6 +169,7 @@ struct gateway_position {
     int64_t offset;     /* of the next record to deliver, or STI_FROM_END */
     int64_t skipped_to; /* see sti_gateway.skipped_to */
     bool is_chosen;     /* the client has named the offset, and no read has confirmed it */
+    bool was_at_end;    /* the leader has confirmed its offset as the end of the log */
     bool must_read;     /* even if the tail shows nothing new */
     struct gateway_backoff backoff;
     struct gateway_sync_target target;
@@ -244,6 +248,9 @@ int gateway_access_authorize(void *self, const struct sti_gateway_access *access
 void gateway_access_audit(void *self, const struct sti_gateway_access *access);
 int gateway_charge_read(struct sti_gateway_client *client, const char *topic, uint64_t bytes,
                         uint32_t *wait_ms);
+/* gateway_charge_read for a caller that counts the usage itself. */
+int gateway_admit_read(struct sti_gateway_client *client, const char *topic, uint64_t bytes,
+                       uint32_t *wait_ms);
 /* Check the scope and the rules. Only a refusal is audited, because the leader audits each request.
  * @return as broker_authorize */
 int gateway_authorize(struct sti_gateway_client *client, int operation, const char *topic,
@@ -385,6 +392,23 @@ int gateway_ensure_topic(struct sti_gateway_client *client, const struct sti_gat
 /* Look for the topics, create them, and report results. */
 void gateway_ensures_poll(struct sti_gateway_client *client);
 
+/* ---- recent.c ------------------------------------------------------------------------------- */
+
+/* The newest batches of a partition. They have one leader epoch, and no gap between them. */
+struct gateway_recent {
+    pthread_mutex_t mu;
+    struct list batches; /* the oldest is first. @locks mu */
+    uint64_t bytes;      /* @locks mu */
+};
+
+/* Add the records of a FORWARD_WAIT, and drop old ones. Any other result drops all. */
+void gateway_recent_add(struct gateway_recent *recent, const struct forward *forward,
+                        uint64_t now_us);
+void gateway_recent_fini(struct gateway_recent *recent, struct broker_gateway *gateway);
+/* Give a FORWARD_READ a copy of the batches from its offset on, in place of forward_send.
+ * @return false if only the leader can answer it */
+bool gateway_recent_read(struct gateway_recent *recent, struct forward *forward, uint64_t now_us);
+
 /* ---- tail.c --------------------------------------------------------------------------------- */
 
 /* Set position->tail. Until gateway_tail_leave, its client is woken when the partition grows. */
@@ -394,6 +418,8 @@ void gateway_tail_leave(struct gateway_position *position);
 int64_t gateway_tail_end(const struct gateway_tail *tail);
 /* The log start that it has reported; -1: unknown. */
 int64_t gateway_tail_start(const struct gateway_tail *tail);
+/* As gateway_recent_read, and set the result. */
+bool gateway_tail_read(struct gateway_tail *tail, struct forward *forward, uint64_t now_us);
 /* True if the leader has recently reported `offset` as that end. */
 bool gateway_tail_is_at(const struct gateway_tail *tail, int64_t offset, uint64_t now_us);
 

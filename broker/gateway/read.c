@@ -14,6 +14,7 @@
 
 enum {
     READS_MAX = 4, /* of one client, so that a slow leader does not stop its other partitions */
+    SHARED_ROUNDS_MAX = 8, /* of one poll: how often it starts and delivers shared reads */
     TURN_BYTES = 256 << 10 /* what one poll decompresses and delivers of a read */
 };
 
@@ -23,6 +24,7 @@ struct gateway_read {
     struct gateway_position *position; /* NULL: it is abandoned */
     _Atomic bool is_busy;
     uint64_t charged;     /* bytes */
+    int64_t offset;       /* that of the position, when the read began */
     int64_t expected_end; /* that of the tail, when the read began */
     struct forward forward;
     struct cursor batches;                        /* those after the current one */
@@ -32,6 +34,11 @@ struct gateway_read {
     struct fair_task fair_task;
     struct fair_queue *fair_queue;
 };
+
+static bool has_flag(const struct gateway_position *position, uint32_t flag)
+{
+    return position != NULL && (position->subscription->flags & flag) != 0;
+}
 
 /* Charge the memory that the read holds now. If it does not fit, free it and fail the read. */
 static void read_charge(struct gateway_read *read)
@@ -215,8 +222,8 @@ static uint64_t record_deliver(struct gateway_read *read)
         position->last_epoch = read->records.header.leader_epoch;
         sti_usage_add(client->usage, STI_USAGE_BYTES_OUT, len);
         if (subscription->is_followed && client->callbacks.followed != NULL) {
-            client->callbacks.followed(client->user, subscription->tag, &record,
-                                       position->last_epoch);
+            client->callbacks.followed(client->user, subscription->tag, position->partition,
+                                       &record, position->last_epoch);
         } else if (client->callbacks.record != NULL) {
             client->callbacks.record(client->user, subscription->tag, position->topic,
                                      position->partition, &record);
@@ -226,6 +233,25 @@ static uint64_t record_deliver(struct gateway_read *read)
 }
 
 /* ---- results -------------------------------------------------------------------------------- */
+
+/* Give a position that begins at the end, or some way before it, its first offset. */
+static void position_begin(struct gateway_position *position, const struct forward *forward)
+{
+    struct gateway_subscription *subscription = position->subscription;
+    const struct forward_result *result = &forward->result;
+    if (result->end < 0) {
+        return;
+    }
+
+    int64_t start = MIN(MAX(result->start, 0), result->end);
+    position->offset = MAX(result->end - subscription->last, start);
+
+    bool has_epoch = subscription->is_followed && position->offset == result->end;
+    position->last_epoch = has_epoch ? forward_end_epoch(forward) : -1;
+    if (--subscription->unknown_count == 0) {
+        gateway_wake(position->client); /* for `subscribed` */
+    }
+}
 
 /* Move the position by a result that has no records left. @return STI_OK, or the error to handle */
 static int position_update(struct gateway_position *position, const struct forward *forward)
@@ -252,16 +278,12 @@ static int position_update(struct gateway_position *position, const struct forwa
     /* The question of a sync does not move the position, and does not confirm it. */
     if (forward->operation == FORWARD_FIND_END && position->offset != STI_FROM_END) {
         position->must_read = position->offset != result->end;
+        position->was_at_end = position->was_at_end || !position->must_read;
         return STI_OK;
     }
 
-    if (forward->operation == FORWARD_FIND_END) {
-        position->offset = MAX(result->end, STI_FROM_END);
-        position->last_epoch =
-            position->subscription->is_followed ? forward_end_epoch(forward) : -1;
-        if (position->offset >= 0 && --position->subscription->unknown_count == 0) {
-            gateway_wake(position->client); /* for `subscribed` */
-        }
+    if (forward_finds(forward)) {
+        position_begin(position, forward);
     } else if (forward->read.diverging_offset >= 0) {
         /* After an unclean election, other records have these offsets. */
         position->offset = forward->read.diverging_offset;
@@ -270,6 +292,7 @@ static int position_update(struct gateway_position *position, const struct forwa
 
     position->is_chosen = false;
     position->must_read = position->offset < result->end || result->end < 0;
+    position->was_at_end = position->was_at_end || !position->must_read;
     return STI_OK;
 }
 
@@ -285,8 +308,9 @@ static void read_end(struct gateway_read *read)
     const struct sti_gateway_callbacks *callbacks = &read->client->callbacks;
     if (rc == STI_OK && position->subscription->is_followed && position->offset >= 0 &&
         callbacks->advanced != NULL) {
-        callbacks->advanced(read->client->user, position->subscription->tag, position->offset,
-                            position->last_epoch, position->skipped_to != skipped_to);
+        callbacks->advanced(read->client->user, position->subscription->tag, position->partition,
+                            position->offset, position->last_epoch,
+                            position->skipped_to != skipped_to);
     }
 
     /* One partition does not end a group's subscription, and the next check drops a forbidden topic
@@ -299,7 +323,8 @@ static void read_end(struct gateway_read *read)
     }
 
     bool is_over_quota = gateway_note_quota(read->client, result);
-    if (rc != STI_OK && (!forward_may_retry(rc) || (is_over_quota && read->client->quota_fails))) {
+    bool quota_fails = read->client->quota_fails && !has_flag(position, STI_FOLLOW_QUOTA_SLOWS);
+    if (rc != STI_OK && (!forward_may_retry(rc) || (is_over_quota && quota_fails))) {
         struct sti_err err;
         (void)sti_err_set(&err, rc == STI_E_CORRUPT_BATCH ? STI_E_DATA_LOSS : rc,
                           "cannot read %.60s-%d: %s", position->topic, position->partition,
@@ -310,9 +335,8 @@ static void read_end(struct gateway_read *read)
 
     /* A new leader may have less to show than the tail has seen. */
     bool expects_more = position->must_read || position->offset < read->expected_end;
-    bool has_found_end =
-        read->forward.operation == FORWARD_FIND_END && rc == STI_OK && result->end >= 0;
-    if (position->offset == read->forward.offset && expects_more && !has_found_end) {
+    bool has_found_end = forward_finds(&read->forward) && rc == STI_OK && result->end >= 0;
+    if (position->offset == read->offset && expects_more && !has_found_end) {
         gateway_back_off(read->client, &position->backoff, result->retry_after_ms);
     } else {
         position->backoff = (struct gateway_backoff){0};
@@ -331,7 +355,7 @@ static bool read_wait(struct gateway_read *read)
 
     /* A partition that has delivered nothing keeps its turn. Otherwise a client that takes less than
      * one read between its pauses would never get some partitions. */
-    if (position->offset == read->forward.offset) {
+    if (position->offset == read->offset) {
         list_remove(&position->node);
         list_push_front(&client->positions, &position->node);
     }
@@ -373,13 +397,47 @@ static bool read_continue(struct gateway_read *read)
 
 /* ---- starting ------------------------------------------------------------------------------- */
 
+static void result_take(struct gateway_read *read)
+{
+    read_charge(read);
+    read->batches = cursor_of_slices(read->forward.read.slices, read->forward.read.slice_count);
+}
+
 static void on_read(struct forward *forward)
 {
     struct gateway_read *read = STI_CONTAINER_OF(forward, struct gateway_read, forward);
 
-    read_charge(read);
-    read->batches = cursor_of_slices(forward->read.slices, forward->read.slice_count);
+    result_take(read);
     read_return(read);
+}
+
+/* Take the records that the tail has read for all. @return false if the leader must be asked */
+static bool read_share(struct gateway_read *read)
+{
+    struct gateway_position *position = read->position;
+    struct forward *forward = &read->forward;
+    struct forward_result *result = &forward->result;
+
+    /* Only the leader can tell whether the records at a client's own offset are deleted. */
+    if (forward->operation != FORWARD_READ || !has_flag(position, STI_FOLLOW_SHARED) ||
+        !position->was_at_end ||
+        !gateway_tail_read(position->tail, forward, read->client->now_us)) {
+        return false;
+    }
+
+    int rc = gateway_admit_read(read->client, position->topic, forward->read.slices[0].len,
+                                &result->retry_after_ms);
+    if (rc == STI_E_PERMISSION_DENIED) {
+        forward_release(forward);
+        return false;
+    }
+    if (rc != STI_OK) {
+        result->status = sti_err_set(&result->err, rc, "over the quota consumer_byte_rate");
+        result->err.traits |= STI_TRAIT_OVER_QUOTA;
+    }
+
+    result_take(read);
+    return true;
 }
 
 static bool needs_end(struct gateway_position *position)
@@ -401,13 +459,15 @@ static bool position_is_due(struct sti_gateway_client *client, struct gateway_po
            gateway_is_due(client, position->backoff.until_us);
 }
 
-static void read_start(struct sti_gateway_client *client, struct gateway_position *position)
+/* @return true if the read has its result already */
+static bool read_start(struct sti_gateway_client *client, struct gateway_position *position)
 {
     struct gateway_read *read = xcalloc(1, sizeof *read);
     struct forward *forward = &read->forward;
 
     read->client = client;
     read->position = position;
+    read->offset = position->offset;
     read->expected_end = gateway_tail_end(position->tail);
     read->charged = sizeof *read + FORWARD_READ_BYTES;
     pool_force(client->read_account, read->charged);
@@ -426,20 +486,41 @@ static void read_start(struct sti_gateway_client *client, struct gateway_positio
     forward->done = on_read;
     memcpy(forward->topic_id, position->topic_id, sizeof forward->topic_id);
 
+    if (position->offset == STI_FROM_END && position->subscription->since_ms >= 0) {
+        forward->operation = FORWARD_FIND_TIME;
+        forward->offset = position->subscription->since_ms;
+    }
+    if (read_share(read)) {
+        return true;
+    }
+
     forward_find_leader(forward);
     read_lend(read);
     forward_send(forward);
+    return false;
 }
 
-void gateway_reads_poll(struct sti_gateway_client *client)
+static void reads_continue(struct sti_gateway_client *client)
 {
-    struct list started = {0};
+    bool is_turn_taken = false;
 
     LIST_FOR_EACH_SAFE (read, &client->reads, struct gateway_read, node) {
-        if (!atomic_load(&read->is_busy) && read_continue(read)) {
+        bool is_in_turn = has_flag(read->position, STI_FOLLOW_IN_TURN);
+        bool waits = atomic_load(&read->is_busy) || (is_in_turn && is_turn_taken);
+
+        if (!waits && read_continue(read)) {
             read_free(read);
+        } else if (is_in_turn) {
+            is_turn_taken = true;
         }
     }
+}
+
+/* @return true if one of the new reads has its result already */
+static bool reads_start(struct sti_gateway_client *client)
+{
+    struct list started = {0};
+    bool has_result = false;
 
     LIST_FOR_EACH_SAFE (position, &client->positions, struct gateway_position, node) {
         if (client->read_count == READS_MAX || client->is_closed) {
@@ -456,9 +537,21 @@ void gateway_reads_poll(struct sti_gateway_client *client)
             break;
         }
 
-        read_start(client, position);
+        has_result = read_start(client, position) || has_result;
         list_remove(&position->node);
         list_push_back(&started, &position->node);
     }
     list_move_all(&client->positions, &started);
+    return has_result;
+}
+
+void gateway_reads_poll(struct sti_gateway_client *client)
+{
+    for (int round = 0; round < SHARED_ROUNDS_MAX; round++) {
+        reads_continue(client);
+        if (!reads_start(client)) {
+            return;
+        }
+    }
+    gateway_wake(client);
 }

@@ -146,8 +146,8 @@ int gateway_authorize(struct sti_gateway_client *client, int operation, const ch
     return broker_authorize(client->broker, &client->request, operation, topic, err);
 }
 
-int gateway_charge_read(struct sti_gateway_client *client, const char *topic, uint64_t bytes,
-                        uint32_t *wait_ms)
+int gateway_admit_read(struct sti_gateway_client *client, const char *topic, uint64_t bytes,
+                       uint32_t *wait_ms)
 {
     struct broker *broker = client->broker;
     struct quota *quota = &broker->limits->quota;
@@ -166,9 +166,17 @@ int gateway_charge_read(struct sti_gateway_client *client, const char *topic, ui
         *wait_ms = MIN(refusal.retry_after_ms, GATEWAY_CHECK_US / 1000); /* it can be raised */
         return STI_E_THROTTLED;
     }
-
-    sti_usage_add(client->usage, STI_USAGE_BYTES_OUT, bytes);
     return STI_OK;
+}
+
+int gateway_charge_read(struct sti_gateway_client *client, const char *topic, uint64_t bytes,
+                        uint32_t *wait_ms)
+{
+    int rc = gateway_admit_read(client, topic, bytes, wait_ms);
+    if (rc == STI_OK) {
+        sti_usage_add(client->usage, STI_USAGE_BYTES_OUT, bytes);
+    }
+    return rc;
 }
 
 /* ---- questions of a plugin about its clients ------------------------------------------------ */

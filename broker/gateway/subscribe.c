@@ -6,14 +6,20 @@
 #include "broker/clients/clients.h"
 #include "broker/gateway/internal.h"
 #include "broker/topics/topics.h"
+#include "lib/base/units.h"
 #include "lib/base/xalloc.h"
 
-enum { SUBSCRIPTIONS_MAX = 256 }; /* of one client */
+enum {
+    SUBSCRIPTIONS_MAX = 256, /* of one client */
+    FOLLOW_FLAGS =
+        STI_FOLLOW_EXACT | STI_FOLLOW_IN_TURN | STI_FOLLOW_SHARED | STI_FOLLOW_QUOTA_SLOWS
+};
 
 static uint64_t subscription_cost(const struct gateway_subscription *subscription)
 {
     size_t pattern_size = subscription->pattern != NULL ? sizeof *subscription->pattern : 0;
     return sizeof *subscription + pattern_size +
+           (size_t)subscription->place_count * sizeof *subscription->places +
            MAX(strlen(subscription->topic), STI_TOPIC_NAME_MAX);
 }
 
@@ -106,6 +112,7 @@ static void subscriptions_sweep(struct sti_gateway_client *client)
         }
         gateway_pattern_free(client, subscription->pattern);
         list_remove(&subscription->node);
+        free(subscription->places);
         free(subscription);
     }
 }
@@ -169,6 +176,7 @@ int gateway_subscribe(struct sti_gateway_client *client,
         .tag = tag,
         .created_us = sti_now_us(client->broker->host),
         .from = from->from,
+        .since_ms = -1,
         .partition = from->partition,
         .pattern = pattern,
         .awaits_topic = (from->flags & STI_SUBSCRIBE_AWAIT_TOPIC) != 0};
@@ -180,19 +188,66 @@ int gateway_subscribe(struct sti_gateway_client *client,
     return STI_OK;
 }
 
+static bool places_are_valid(const struct sti_gateway_start *start)
+{
+    if (start->places == NULL) {
+        return start->place_count == 0;
+    }
+
+    for (int32_t i = 0; i < start->place_count; i++) {
+        if (start->places[i].offset < 0 || start->places[i].leader_epoch < -1) {
+            return false;
+        }
+    }
+    return start->partition == STI_PARTITION_ALL && start->first_partition >= 0 &&
+           start->first_partition < start->place_count;
+}
+
+/* @param since_ms  out: its time, or -1 */
+static int start_check(const struct sti_gateway_client *client,
+                       const struct sti_gateway_start *start, int64_t *since_ms,
+                       struct sti_err *err)
+{
+    *since_ms = -1;
+    if (start->struct_size < sizeof *start || start->leader_epoch < -1 ||
+        (start->flags & ~(uint32_t)FOLLOW_FLAGS) != 0 || !places_are_valid(start)) {
+        return sti_err_set(
+            err, STI_E_INVALID_ARGUMENT,
+            "a start needs struct_size, an epoch or -1, known flags, and valid places");
+    }
+
+    int way_count = (start->last != 0) + (start->since != NULL);
+    bool is_from_end = start->offset == STI_FROM_END && start->places == NULL;
+    if (start->last < 0 || way_count > (is_from_end ? 1 : 0)) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "only a start from the end can go back, by `last` or by `since`");
+    }
+
+    int64_t now_ms = sti_now_ms(client->broker->host);
+    if (start->since != NULL && !units_time(start->since, now_ms, since_ms)) {
+        return sti_err_set(
+            err, STI_E_INVALID_ARGUMENT,
+            "\"%.60s\" is not a time such as 2026-12-18T10:00:00Z, @1797588000000 or -15m",
+            start->since);
+    }
+    return STI_OK;
+}
+
 int gateway_follow(struct sti_gateway_client *client, const struct sti_gateway_start *start,
                    uint64_t tag, struct sti_err *err)
 {
-    if (start->struct_size < sizeof *start || start->partition < 0 || start->leader_epoch < -1) {
-        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                           "a start needs struct_size, a partition, and an epoch or -1");
+    int64_t since_ms;
+    int rc = start_check(client, start, &since_ms, err);
+    if (rc != STI_OK) {
+        return rc;
     }
 
+    int64_t offset = start->places != NULL ? 0 : start->offset;
     const struct sti_gateway_subscription from = {.struct_size = sizeof from,
                                                   .partition = start->partition,
                                                   .topic = start->topic,
-                                                  .from = start->offset};
-    int rc = gateway_subscribe(client, &from, tag, err);
+                                                  .from = offset};
+    rc = gateway_subscribe(client, &from, tag, err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -200,8 +255,18 @@ int gateway_follow(struct sti_gateway_client *client, const struct sti_gateway_s
     struct gateway_subscription *subscription =
         LIST_OBJECT(list_last(&client->subscriptions), struct gateway_subscription, node);
     subscription->is_followed = true;
-    subscription->from_epoch = start->offset >= 0 ? start->leader_epoch : -1;
+    subscription->flags = start->flags;
+    subscription->from_epoch = offset >= 0 && start->partition >= 0 ? start->leader_epoch : -1;
+    subscription->last = since_ms >= 0 ? INT64_MAX : start->last;
+    subscription->since_ms = since_ms;
     memcpy(subscription->topic_id, start->topic_id, sizeof subscription->topic_id);
+
+    if (start->places != NULL) {
+        size_t size = (size_t)start->place_count * sizeof *start->places;
+        subscription->places = memcpy(xmalloc(size), start->places, size);
+        subscription->place_count = start->place_count;
+        subscription->first_partition = start->first_partition;
+    }
     return STI_OK;
 }
 
@@ -236,25 +301,33 @@ static int positions_add(struct sti_gateway_client *client,
 {
     bool wants_all = subscription->partition == STI_PARTITION_ALL;
 
-    if (subscription->partition >= topic->partition_count) {
+    int32_t highest = MAX(subscription->partition, subscription->place_count - 1);
+    if (highest >= topic->partition_count) {
         return sti_err_set(err, STI_E_UNKNOWN_PARTITION, "topic %.200s has no partition %d",
-                           topic->name, subscription->partition);
+                           topic->name, highest);
     }
 
     memcpy(subscription->topic_id, topic->id, sizeof topic->id);
     while (subscription->position_count < (wants_all ? topic->partition_count : 1)) {
         int32_t partition = wants_all ? subscription->position_count : subscription->partition;
+        struct sti_gateway_place place = {subscription->from, subscription->from_epoch, 0};
+        if (partition < subscription->place_count) {
+            partition = (subscription->first_partition + partition) % subscription->place_count;
+            place = subscription->places[partition];
+        }
+
         struct gateway_position *position =
             gateway_position_new(client, subscription, subscription->topic, subscription->topic_id,
-                                 partition, subscription->from, err);
+                                 partition, place.offset, err);
         if (position == NULL) {
             return err->code;
         }
 
         if (subscription->is_followed) {
-            subscription->only = position;
-            position->last_epoch = subscription->from_epoch;
-            position->is_chosen = false;
+            subscription->only = wants_all ? NULL : position;
+            position->last_epoch = place.leader_epoch;
+            position->is_chosen =
+                position->is_chosen && (subscription->flags & STI_FOLLOW_EXACT) != 0;
         }
     }
     return STI_OK;

@@ -136,7 +136,7 @@ void gateway_sync_note_result(struct gateway_position *position, const struct fo
         return;
     }
 
-    if (forward->operation == FORWARD_FIND_END) {
+    if (forward_finds(forward)) {
         target->number = target->asked;
         target->end = end;
         target->is_ahead = position->offset > end;

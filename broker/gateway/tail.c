@@ -2,7 +2,8 @@
  *
  * One request waits at the leader for all of them, and returns only an offset. So an idle
  * subscriber has no request in flight, and no memory is reserved for it. A tail is only a hint:
- * while its end is unknown, its subscribers read once a second.
+ * while its end is unknown, its subscribers read once a second. For subscribers with
+ * STI_FOLLOW_SHARED, the request also returns the new records: see recent.c.
  *
  * A tail is always in one request, task or pause. It frees itself when it finds no subscriber.
  */
@@ -15,6 +16,8 @@ enum { SILENCE_MAX_US = 10000000 }; /* longer than a wait, unless a disk of this
 struct gateway_tail {
     struct hash_node node; /* @locks tails_mu */
     struct list positions; /* @locks tails_mu */
+    _Atomic uint32_t sharer_count;
+    struct gateway_recent recent;
     _Atomic int64_t start, end;
     _Atomic uint64_t heard_us; /* of the last result */
     struct forward forward;
@@ -38,12 +41,21 @@ bool gateway_tail_is_at(const struct gateway_tail *tail, int64_t offset, uint64_
            now_us < atomic_load(&tail->heard_us) + SILENCE_MAX_US;
 }
 
+bool gateway_tail_read(struct gateway_tail *tail, struct forward *forward, uint64_t now_us)
+{
+    forward->result = (struct forward_result){
+        .base_offset = -1, .start = gateway_tail_start(tail), .end = gateway_tail_end(tail)};
+    return forward->offset >= forward->result.start &&
+           gateway_recent_read(&tail->recent, forward, now_us);
+}
+
 static void tail_ask(struct gateway_tail *tail)
 {
     struct forward *forward = &tail->forward;
 
     forward->offset = forward->result.status == STI_OK ? gateway_tail_end(tail) : -1;
     forward->operation = forward->offset < 0 ? FORWARD_FIND_END : FORWARD_WAIT;
+    forward->last_epoch = atomic_load(&tail->sharer_count) > 0 ? FORWARD_WITH_RECORDS : -1;
     forward_find_leader(forward);
     forward_send(forward);
 }
@@ -67,9 +79,14 @@ static void tail_run(struct sti_task *task)
     if (forward->result.status == STI_E_THROTTLED && forward->operation == FORWARD_WAIT) {
         end = before;
     }
+
+    /* Whoever sees the new end must find its records. */
+    uint64_t now_us = sti_now_us(broker->host);
+    gateway_recent_add(&tail->recent, forward, now_us);
+    forward_release(&tail->forward);
+
     atomic_store(&tail->start, forward->result.start);
     atomic_store(&tail->end, end);
-    uint64_t now_us = sti_now_us(broker->host);
     uint64_t took_us = now_us - atomic_exchange(&tail->heard_us, now_us);
 
     pthread_mutex_lock(&gateway->tails_mu);
@@ -84,6 +101,7 @@ static void tail_run(struct sti_task *task)
     pthread_mutex_unlock(&gateway->tails_mu);
 
     if (is_unused) {
+        gateway_recent_fini(&tail->recent, gateway);
         free(tail);
         sti_work_end(gateway->pending);
     } else if (end > before || (is_ok && took_us >= GATEWAY_CHECK_US)) {
@@ -111,9 +129,15 @@ static struct gateway_tail *tail_new(struct broker *broker, const uint8_t topic_
                                   .forward = {.partition = partition, .done = on_result},
                                   .task.run = tail_run,
                                   .pause.expire = on_pause_ended};
+    pthread_mutex_init(&tail->recent.mu, NULL);
     forward_init(&tail->forward, broker, &broker_internal_request);
     memcpy(tail->forward.topic_id, topic_id, sizeof tail->forward.topic_id);
     return tail;
+}
+
+static uint32_t sharers_of(const struct gateway_position *position)
+{
+    return (position->subscription->flags & STI_FOLLOW_SHARED) != 0 ? 1 : 0;
 }
 
 void gateway_tail_join(struct gateway_position *position)
@@ -138,6 +162,7 @@ void gateway_tail_join(struct gateway_position *position)
             xalloc_fail();
         }
     }
+    atomic_fetch_add(&position->tail->sharer_count, sharers_of(position));
     list_push_back(&position->tail->positions, &position->in_tail);
     pthread_mutex_unlock(&gateway->tails_mu);
 
@@ -152,6 +177,7 @@ void gateway_tail_leave(struct gateway_position *position)
     struct broker_gateway *gateway = position->client->broker->gateway;
 
     pthread_mutex_lock(&gateway->tails_mu);
+    atomic_fetch_sub(&position->tail->sharer_count, sharers_of(position));
     list_remove(&position->in_tail);
     pthread_mutex_unlock(&gateway->tails_mu);
 }

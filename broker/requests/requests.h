@@ -68,7 +68,7 @@ int broker_watch_update(void *self, struct sti_watch *watch, struct sti_fetch_ro
 void broker_watch_remove(void *self, struct sti_watch *watch, struct sti_fetch_row *in);
 void broker_watch_close(void *self, struct sti_watch *watch);
 int broker_list_offsets(void *self, struct sti_list_offsets *call, struct sti_err *err);
-/* broker_list_offsets for one entry with STI_OFFSET_LATEST. That reads no file, so it takes no thread
+/* broker_list_offsets for the end and the start of a log. That reads no file, so it takes no thread
  * of the executor, and `done` may run inside the call. */
 int broker_find_end(struct broker *broker, struct sti_list_offsets *call, struct sti_err *err);
 /* broker_list_offsets as a part of another request, which is already authorized and counted. */

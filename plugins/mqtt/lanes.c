@@ -112,11 +112,13 @@ static struct log_reader *reader_of(uint64_t tag)
     return (struct log_reader *)(uintptr_t)tag;
 }
 
-static void on_followed(void *user, uint64_t tag, const struct sti_record *record, int32_t epoch)
+static void on_followed(void *user, uint64_t tag, int32_t partition,
+                        const struct sti_record *record, int32_t epoch)
 {
     struct hub *hub = mqtt_link_lock(user);
     struct log_reader *reader = reader_of(tag);
     struct lane *lane = reader->lane;
+    (void)partition;
 
     if (lane->topic != NULL && (is_live(reader) || !LIST_EMPTY(&reader->riders))) {
         bool is_wanted = mqtt_cursors_dispatch(hub, reader, record, epoch);
@@ -154,12 +156,14 @@ static void reader_jump(struct hub *hub, struct log_reader *reader, struct place
     }
 }
 
-static void on_advanced(void *user, uint64_t tag, int64_t offset, int32_t epoch, bool is_skipped)
+static void on_advanced(void *user, uint64_t tag, int32_t partition, int64_t offset, int32_t epoch,
+                        bool is_skipped)
 {
     struct hub *hub = mqtt_link_lock(user);
     struct log_reader *reader = reader_of(tag);
     struct lane *lane = reader->lane;
     const struct place to = {offset, epoch};
+    (void)partition;
 
     if (lane->topic != NULL && (is_skipped || offset < reader->place.offset)) {
         reader_jump(hub, reader, to);

@@ -294,13 +294,13 @@ static void reader_deliver(const struct sti_gateway_client *client, struct reade
 
     reader->has_begun = true;
     if (reader->follows && reader->next == 0) {
-        callbacks->advanced(client->user, reader->tag, ++reader->next, -1, true);
+        callbacks->advanced(client->user, reader->tag, 0, ++reader->next, -1, true);
     }
 
     while (reader->log != NULL && reader->next < reader->log->end) {
         const struct sti_record record = reader->log->records[reader->next++];
         if (reader->follows) {
-            callbacks->followed(client->user, reader->tag, &record, EPOCH);
+            callbacks->followed(client->user, reader->tag, 0, &record, EPOCH);
         } else {
             callbacks->record(client->user, reader->tag, names[reader->log - node.logs], 0,
                               &record);
@@ -308,7 +308,7 @@ static void reader_deliver(const struct sti_gateway_client *client, struct reade
     }
 
     if (reader->log != NULL && reader->follows && has_news) {
-        callbacks->advanced(client->user, reader->tag, reader->next, EPOCH, false);
+        callbacks->advanced(client->user, reader->tag, 0, reader->next, EPOCH, false);
     }
 }
 
