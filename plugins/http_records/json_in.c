@@ -1,321 +1,133 @@
-/* json_in.c -- checks JSON (RFC 8259), and takes it apart without converting it.
- *
- * A value is stored as the client has written it. A parser that builds a tree would round or refuse
- * numbers such as 0.10 and 12345678901234567890, and need up to 80 times the size of the text. This
- * one allocates nothing. The fuzzer compares it with Jansson.
- */
-#include "records.h"
-#include "streamit/text.h"
-
-/* ---- checking -------------------------------------------------------------------------------- */
-
-struct scanner {
-    const char *at, *end;
-    const char *expected; /* after an error: what must stand at `at` */
-};
-
-static bool is_space(char c)
-{
-    return c == ' ' || c == '\t' || c == '\n' || c == '\r';
-}
-
-/* The value of a hexadecimal digit, or -1. */
-static int hex_value(char c)
-{
-    if (c >= '0' && c <= '9') {
-        return c - '0';
-    }
-
-    int lower = c | 0x20;
-    return lower >= 'a' && lower <= 'f' ? lower - 'a' + 10 : -1;
-}
-
-static bool fail(struct scanner *in, const char *expected)
-{
-    in->expected = expected;
-    return false;
-}
-
-static void skip_space(struct scanner *in)
-{
-    while (in->at < in->end && is_space(*in->at)) {
-        in->at++;
-    }
-}
-
-static bool take(struct scanner *in, char c)
-{
-    if (in->at == in->end || *in->at != c) {
-        return false;
-    }
-    in->at++;
-    return true;
-}
-
-static bool take_word(struct scanner *in, const char *word)
-{
-    size_t len = strlen(word);
-    if (len > (size_t)(in->end - in->at) || memcmp(in->at, word, len) != 0) {
-        return false;
-    }
-    in->at += len;
-    return true;
-}
-
-static bool take_digits(struct scanner *in)
-{
-    const char *begin = in->at;
-    while (in->at < in->end && *in->at >= '0' && *in->at <= '9') {
-        in->at++;
-    }
-    return in->at > begin;
-}
-
-static bool scan_number(struct scanner *in)
-{
-    bool is_negative = take(in, '-');
-    if (!take(in, '0') && !take_digits(in)) {
-        return fail(in, is_negative ? "a digit" : "a value");
-    }
-
-    if (take(in, '.') && !take_digits(in)) {
-        return fail(in, "a digit");
-    }
-
-    if (take(in, 'e') || take(in, 'E')) {
-        (void)(take(in, '+') || take(in, '-'));
-        if (!take_digits(in)) {
-            return fail(in, "a digit");
-        }
-    }
-    return true;
-}
-
-/* Scan what follows a backslash. */
-static bool scan_escape(struct scanner *in)
-{
-    if (take(in, 'u')) {
-        for (int i = 0; i < 4; i++, in->at++) {
-            if (in->at == in->end || hex_value(*in->at) < 0) {
-                return fail(in, "a hexadecimal digit");
-            }
-        }
-        return true;
-    }
-
-    if (in->at == in->end || *in->at == '\0' || strchr("\"\\/bfnrt", *in->at) == NULL) {
-        return fail(in, "a valid escape");
-    }
-    in->at++;
-    return true;
-}
-
-/* Scan what follows an opening quote. */
-static bool scan_string(struct scanner *in)
-{
-    while (!take(in, '"')) {
-        if (in->at == in->end || (uint8_t)*in->at < ' ') {
-            return fail(in, "a closing quote, or an escape for a control character");
-        }
-
-        if (take(in, '\\')) {
-            if (!scan_escape(in)) {
-                return false;
-            }
-            continue;
-        }
-
-        size_t len = sti_utf8_len(in->at, (size_t)(in->end - in->at));
-        if (len == 0) {
-            return fail(in, "UTF-8");
-        }
-        in->at += len;
-    }
-    return true;
-}
-
-static bool scan_scalar(struct scanner *in)
-{
-    if (take(in, '"')) {
-        return scan_string(in);
-    }
-    if (take_word(in, "true") || take_word(in, "false") || take_word(in, "null")) {
-        return true;
-    }
-    return scan_number(in);
-}
-
-/* Scan the name of a member, and its colon. */
-static bool scan_name(struct scanner *in)
-{
-    if (!take(in, '"')) {
-        return fail(in, "a name in double quotes");
-    }
-    if (!scan_string(in)) {
-        return false;
-    }
-
-    skip_space(in);
-    return take(in, ':') || fail(in, "':'");
-}
-
-/* Each round of the loop takes one scalar or one opening bracket, and what follows it. */
-static bool scan_value(struct scanner *in)
-{
-    char closers[RECORDS_JSON_DEPTH_MAX]; /* of the arrays and objects that are open */
-    size_t depth = 0;
-
-    for (;;) {
-        skip_space(in);
-        if (depth > 0 && closers[depth - 1] == '}' && !scan_name(in)) {
-            return false;
-        }
-
-        skip_space(in);
-        if (take(in, '[') || take(in, '{')) {
-            if (depth == RECORDS_JSON_DEPTH_MAX) {
-                return fail(in, "at most 1000 levels of nesting");
-            }
-            closers[depth++] = in->at[-1] == '[' ? ']' : '}';
-
-            skip_space(in);
-            if (!take(in, closers[depth - 1])) {
-                continue;
-            }
-            depth--;
-        } else if (!scan_scalar(in)) {
-            return false;
-        }
-
-        /* A value has ended. Brackets close until a comma announces the next one. */
-        for (; depth > 0; depth--) {
-            skip_space(in);
-            if (take(in, ',')) {
-                break;
-            }
-            if (!take(in, closers[depth - 1])) {
-                return fail(in, closers[depth - 1] == ']' ? "',' or ']'" : "',' or '}'");
-            }
-        }
-        if (depth == 0) {
-            return true;
-        }
-    }
-}
+/* json_in.c -- checks JSON (RFC 8259), and copies it without converting its numbers. */
+#include "post.h"
 
 int records_json_check(struct records_span text, struct records_span *value, struct sti_err *err)
 {
-    struct scanner in = {.at = text.data, .end = text.data + text.len};
+    struct sti_json_scanner in = {.at = text.data, .end = text.data + text.len};
 
-    skip_space(&in);
-    *value = (struct records_span){in.at, 0};
-
-    if (scan_value(&in)) {
-        value->len = (size_t)(in.at - value->data);
-        skip_space(&in);
-        if (in.at == in.end) {
-            return STI_OK;
-        }
-        in.expected = "the end of the body";
+    if (sti_json_value(&in, &value->data, &value->len) && in.at == in.end) {
+        return STI_OK;
     }
-
-    return sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                       "the body is not valid JSON: expected %s after %zu of %zu bytes",
-                       in.expected, (size_t)(in.at - text.data), text.len);
+    return sti_err_set(
+        err, STI_E_INVALID_ARGUMENT, "not valid JSON: expected %s after %zu of %zu bytes",
+        in.expected != NULL ? in.expected : "the end", (size_t)(in.at - text.data), text.len);
 }
 
-/* ---- taking valid JSON apart ----------------------------------------------------------------- */
+/* ---- copying valid JSON ---------------------------------------------------------------------- */
 
-/* The byte after the string whose opening quote is at `at`. */
-static const char *string_end(const char *at)
+static const char letters[] = "\"\\bfnrt/", meanings[] = "\"\\\b\f\n\r\t/";
+
+static bool is_surrogate(uint32_t point)
 {
-    for (at++; *at != '"'; at++) {
-        at += *at == '\\';
-    }
-    return at + 1;
+    return point >= 0xd800 && point <= 0xdfff;
 }
 
-/* The byte after an element of an array or object. A bracket follows, so this needs no limit. */
-static const char *element_end(const char *at)
+static uint32_t unit_read(const char *digits)
 {
-    size_t depth = 0;
+    uint32_t unit = 0;
 
-    for (;;) {
-        char c = *at;
-        bool closes = c == ']' || c == '}';
-        bool separates = c == ',' || c == ':' || is_space(c);
-        if (depth == 0 && (closes || separates)) {
-            return at;
-        }
-
-        depth += c == '[' || c == '{';
-        depth -= closes;
-        at = c == '"' ? string_end(at) : at + 1;
+    for (int i = 0; i < 4; i++) {
+        unit = unit * 16 + (uint32_t)records_hex_value(digits[i]);
     }
+    return unit;
 }
 
-bool records_json_next(struct records_span *rest, struct records_span *element)
+/* Take an escape, or the two of a surrogate pair. A quote follows, so this needs no limit. */
+static uint32_t escape_read(const char **text)
 {
-    struct scanner in = {.at = rest->data, .end = rest->data + rest->len};
+    const char *at = *text;
 
-    /* An opening bracket, a comma or a colon precedes each element. */
-    skip_space(&in);
-    if (*in.at == ']' || *in.at == '}') {
-        return false;
+    if (at[1] != 'u') {
+        *text += 2;
+        return (uint8_t)meanings[strchr(letters, at[1]) - letters];
     }
 
-    in.at++;
-    skip_space(&in);
-    if (*in.at == ']' || *in.at == '}') {
-        return false;
+    uint32_t high = unit_read(at + 2);
+    *text += 6;
+    if (high >> 10 != 0xd800 >> 10 || at[6] != '\\' || at[7] != 'u') {
+        return high;
     }
 
-    const char *end = element_end(in.at);
-    *element = (struct records_span){in.at, (size_t)(end - in.at)};
-    *rest = (struct records_span){end, (size_t)(in.end - end)};
-    return true;
+    uint32_t low = unit_read(at + 8);
+    if (low >> 10 != 0xdc00 >> 10) {
+        return high;
+    }
+    *text += 6;
+    return 0x10000 + ((high & 0x3ff) << 10 | (low & 0x3ff));
 }
 
-size_t records_json_compact(struct records_span value, char *out)
+static char *utf8_put(char *out, uint32_t point)
+{
+    static const uint8_t leads[] = {0, 0xc0, 0xe0, 0xf0};
+    int more = (point >= 0x80) + (point >= 0x800) + (point >= 0x10000);
+
+    *out++ = (char)(leads[more] | point >> 6 * more);
+    while (more-- > 0) {
+        *out++ = (char)(0x80 | (point >> 6 * more & 0x3f));
+    }
+    return out;
+}
+
+/* Write a character of a string in its shortest form. The hexadecimal digits are in upper case, as
+ * in the keys that the REST proxy writes. */
+static char *character_put(char *out, uint32_t point)
+{
+    if (point >= ' ' && point != '"' && point != '\\' && !is_surrogate(point)) {
+        return utf8_put(out, point);
+    }
+
+    const char *meaning = point < 0x80 ? memchr(meanings, (int)point, sizeof meanings - 1) : NULL;
+    *out++ = '\\';
+    if (meaning != NULL) {
+        *out++ = letters[meaning - meanings];
+        return out;
+    }
+
+    *out++ = 'u';
+    for (int shift = 12; shift >= 0; shift -= 4) {
+        *out++ = "0123456789ABCDEF"[point >> shift & 15];
+    }
+    return out;
+}
+
+size_t records_json_compact(struct records_span value, bool respells, char *out)
 {
     const char *at = value.data, *end = at + value.len;
-    size_t len = 0;
+    char *next = out;
+    bool is_in_string = false;
 
     while (at < end) {
-        if (*at == '"') {
-            size_t string_len = (size_t)(string_end(at) - at);
-            memcpy(out + len, at, string_len);
-            len += string_len;
-            at += string_len;
-        } else if (is_space(*at)) {
-            at++;
+        if (*at != '\\') {
+            is_in_string ^= *at == '"';
+            *next = *at++;
+            next += is_in_string || (uint8_t)*next > ' ';
+        } else if (respells) {
+            next = character_put(next, escape_read(&at));
         } else {
-            out[len++] = *at++;
+            *next++ = *at++;
+            *next++ = *at++;
         }
     }
-    return len;
+    return (size_t)(next - out);
 }
 
-size_t records_json_unquote(struct records_span string, char *out, size_t size)
+size_t records_json_unquote(struct records_span string, char *out)
 {
-    static const char letters[] = "\"\\/bfnrt", meanings[] = "\"\\/\b\f\n\r\t";
     const char *at = string.data + 1, *end = string.data + string.len - 1;
-    size_t len = 0;
+    char *next = out;
 
-    while (at < end && len < size) {
-        if (*at != '\\') {
-            out[len++] = *at++;
-        } else if (at[1] != 'u') {
-            out[len++] = meanings[strchr(letters, at[1]) - letters];
-            at += 2;
-        } else {
-            int code = 0;
-            for (int i = 2; i < 6; i++) {
-                code = code * 16 + hex_value(at[i]);
-            }
-            out[len++] = (char)(code > 0 && code < 0x80 ? code : '?');
-            at += 6;
+    for (;;) {
+        const char *escape = memchr(at, '\\', (size_t)(end - at));
+        size_t len = (size_t)((escape != NULL ? escape : end) - at);
+
+        memcpy(next, at, len);
+        next += len;
+        if (escape == NULL) {
+            return (size_t)(next - out);
         }
+
+        at = escape;
+        uint32_t point = escape_read(&at);
+        next = utf8_put(next, is_surrogate(point) ? 0xfffd : point);
     }
-    return len;
 }

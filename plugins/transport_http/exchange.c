@@ -179,7 +179,7 @@ static void headers_check(struct http_request *request)
 
     request->sender = httpd_sender_of(head, &listener->conf->origins);
     if (head->refusal != NULL) {
-        http_request_refuse(request, MHD_HTTP_BAD_REQUEST, "%s", head->refusal);
+        http_request_refuse(request, (int)httpd_refusal_status(head), "%s", head->refusal);
     } else if (request->sender == HTTPD_FROM_FOREIGN) {
         http_request_refuse(
             request, MHD_HTTP_FORBIDDEN,
@@ -666,7 +666,7 @@ static void on_completed(void *arg, struct MHD_Connection *connection, void **co
 
     http_request_close(request);
     if (request->account != NULL) {
-        pool_give(request->account, request->charged_bytes);
+        pool_give(request->account, request->charged_bytes + request->handler_bytes);
         pool_close(request->account);
     }
     if (request->session != NULL) {
