@@ -6,10 +6,10 @@
  * A *source* is an assigned partition of the site, and a *flight* is one of its records that the
  * centre has not acknowledged. A *link* has one producer at a time.
  *
- * Only producer.c and properties.c speak Kafka. The group, commits, pauses and reports reach the centre
- * through their functions, and get its errors as a struct fwd_refusal.
+ * streamit/sink.h has the group, the steps and most reports. Only producer.c and properties.c speak
+ * Kafka. The other files reach the centre through them, and get its errors as a struct fwd_refusal.
  *
- * Only the forwarder's strand uses these structs, unless a comment names another thread.
+ * Only the sink's strand uses these structs, unless a comment names another thread.
  */
 #ifndef STREAMIT_FORWARDER_KAFKA_FORWARDER_H
 #define STREAMIT_FORWARDER_KAFKA_FORWARDER_H
@@ -25,14 +25,13 @@
 #include "origins.h"
 #include "schemas.h"
 #include "streamit/alloc.h"
+#include "streamit/sink.h"
 #include "window.h"
 
-#define FWD_GROUP_PREFIX STI_PLUGIN_GROUP_PREFIX "forwarder."
-#define FWD_NEVER        UINT64_MAX
+#define FWD_NEVER UINT64_MAX
 
 enum {
     FWD_LINKS = 3,
-    FWD_GROUP_SIZE = 128,
     FWD_BATCH_BYTES = 1000000 /* below the default limit of Kafka and of StreamIt */
 };
 
@@ -85,10 +84,8 @@ enum fwd_trouble {
 };
 
 struct fwd_source {
-    TAILQ_ENTRY(fwd_source) node;
-    struct sti_gateway_partition *partition;
-    const char *topic;
-    int32_t index;
+    struct sti_sink_partition part;
+    char *target;    /* its topic at the centre */
     uint32_t spread; /* chooses the partition of records without a key */
     struct fwd_origin *origin;
     struct fwd_schema_use schemas;
@@ -100,24 +97,19 @@ struct fwd_source {
     struct fwd_flights flights; /* in the order of the log, all in one producer */
     uint32_t flight_count;
     struct fwd_mark taken;   /* the last record that it has taken since the rewind */
-    int64_t deleted_end;     /* the records before it cannot be read again */
     struct fwd_link *link;   /* of its flights */
     struct fwd_route *route; /* in that link's producer; NULL: not looked up yet */
-    bool is_paused;          /* it has not taken a record */
-    bool is_held;            /* that record waits for its origin or its schema */
-    int32_t awaited_slot;    /* that record's partition at the centre; -1: not known */
+    bool is_held;         /* the record that it has not taken waits for its origin or its schema */
+    int32_t awaited_slot; /* that record's partition at the centre; -1: not known */
 
     enum fwd_trouble trouble;
     struct fwd_refusal refusal;
     int64_t refused_offset, refused_timestamp;
     int64_t skipped_first, skipped_count; /* of the current run */
-    bool is_reported_held;
-    uint32_t suspect_count; /* the next records, of which the centre may refuse one */
-    uint32_t flights_max;   /* while there are such records */
+    uint32_t suspect_count;               /* the next records, of which the centre may refuse one */
+    uint32_t flights_max;                 /* while there are such records */
     uint64_t trouble_us, retry_us;
     bool is_judged; /* the producer that has its flights has refused one */
-
-    char target[]; /* its topic at the centre */
 };
 
 /* A topic of the centre, in one producer. */
@@ -162,33 +154,13 @@ struct fwd_link {
 };
 
 struct forwarder {
-    const struct sti_host *host;
+    struct sti_sink sink;
     const struct fwd_conf *conf;
-    const struct sti_gateway *gateway;
-    void *gateway_self;
-    struct sti_gateway_client *client;
-    char group[FWD_GROUP_SIZE];
     struct fwd_site site;
     struct fwd_origins origins;
     struct fwd_schemas schemas;
 
-    /* forwarder.c */
-    struct sti_strand strand;
-    struct sti_task step, drain, stop, end;
-    struct sti_timer timer;
-    _Atomic bool is_woken;
-    uint64_t timer_us;        /* when the timer expires; FWD_NEVER: it is not armed */
-    uint64_t now_us, next_us; /* the beginning of this step, and when the next one is needed */
-    uint64_t join_us;         /* the earliest time to join the group */
-    uint64_t drain_us;        /* 0, or until when the drain waits for acknowledgements */
-    uint32_t drain_ms;        /* set by the thread that posts `drain` */
-    bool is_member, is_leaving, is_paused;
-    pthread_mutex_t mu;
-    pthread_cond_t changed;
-    bool has_drained, has_ended; /* @locks mu */
-
     /* sources.c */
-    TAILQ_HEAD(, fwd_source) sources;
     uint32_t source_count;
     uint64_t rate_remainder; /* what `send_us` lacks, in units of 1 / bytes_per_s microseconds */
     uint64_t send_us;        /* by the limit on the rate, the earliest time for the next record */
@@ -207,32 +179,23 @@ struct forwarder {
     uint64_t close_us; /* before this time, only a long idle time closes the main producer */
 
     /* report.c */
-    uint64_t away_us; /* 0, or since when the centre does not respond */
-    bool is_reported_away;
-    char last_error[256]; /* of a connection to the centre */
-    struct sti_err group_error;
-    uint64_t lost_count, lost_us, report_us;
-    uint32_t missing_count; /* the names in the option `topics` that no topic has */
-    uint64_t started_us;
     bool is_reported_unstored;
-    char lost_topic[FWD_TOPIC_MAX + 1];
-    struct {
-        struct sti_metric *records, *bytes, *lost, *away, *waiting, *stopped, *skipped, *missing;
-    } metrics;
+    struct sti_metric *skipped;
 };
 
-/* The forwarder that has `pointer` as its `member`. */
-#define FWD_OF(pointer, member)                                                                    \
-    ((struct forwarder *)(void *)((char *)(pointer)-offsetof(struct forwarder, member)))
-
-/* True if `due_us` has come. Otherwise the forwarder has another step at that time. */
-static inline bool fwd_is_due(struct forwarder *fwd, uint64_t due_us)
+static inline struct forwarder *fwd_of(struct sti_sink *sink)
 {
-    if (due_us > fwd->now_us) {
-        fwd->next_us = MIN(fwd->next_us, due_us);
-    }
-    return due_us <= fwd->now_us;
+    return (struct forwarder *)sink;
 }
+
+static inline struct fwd_source *fwd_source_of(struct sti_sink_partition *part)
+{
+    return (struct fwd_source *)part;
+}
+
+#define FWD_SOURCES_FOREACH(source, fwd)                                                           \
+    for ((source) = fwd_source_of((fwd)->sink.partitions); (source) != NULL;                       \
+         (source) = fwd_source_of((source)->part.next))
 
 /* True if the centre refuses the next record of a source, or its topic. */
 static inline bool fwd_source_is_stopped(const struct fwd_source *source)
@@ -242,12 +205,8 @@ static inline bool fwd_source_is_stopped(const struct fwd_source *source)
 
 /* ---- forwarder.c ---------------------------------------------------------------------------- */
 
-/* These implement the lifecycle, from `start` to `stop`. */
-int fwd_start(void *self, struct sti_err *err);
-int fwd_drain(void *self, uint32_t deadline_ms, struct sti_err *err);
-int fwd_stop(void *self, uint32_t deadline_ms, struct sti_err *err);
-/* Arrange a step. Any thread. */
-void fwd_wake(void *self);
+extern const struct sti_sink_callbacks fwd_callbacks;
+
 /* Let a producer take no more records. It is replaced, and its sources are read again. */
 void fwd_fail(struct forwarder *fwd, struct fwd_producer *producer);
 /* Note that a producer can reach no broker of the centre, or cannot go on with it. */
@@ -255,15 +214,12 @@ void fwd_lose_contact(struct forwarder *fwd, struct fwd_producer *producer);
 
 /* ---- sources.c ------------------------------------------------------------------------------ */
 
-/* These implement the callbacks of the gateway. */
-void *fwd_source_assigned(void *user, struct sti_gateway_partition *partition, const char *topic,
-                          int32_t index);
-void fwd_source_revoked(void *user, void *state);
-bool fwd_source_offered(void *user, void *state, const struct sti_record *record,
+/* These implement callbacks of the sink. */
+void fwd_source_assigned(struct sti_sink_partition *part);
+void fwd_source_revoked(struct sti_sink_partition *part);
+bool fwd_source_offered(struct sti_sink_partition *part, const struct sti_record *record,
                         int32_t leader_epoch);
-void fwd_source_skipped(void *user, void *state, int64_t first, int64_t end);
-/* Free all sources, when their subscription has ended. */
-void fwd_sources_free(struct forwarder *fwd);
+void fwd_source_deleted(struct sti_sink_partition *part);
 
 /* Take the acknowledgement of a flight, before its producer frees it. */
 void fwd_source_acknowledged(struct forwarder *fwd, struct fwd_flight *flight);
@@ -335,18 +291,15 @@ int fwd_properties_build(const struct fwd_conf *conf, uint32_t batch_bytes, bool
 
 /* ---- report.c ------------------------------------------------------------------------------- */
 
-/* Find the metrics. */
+/* Find the metric of records that are left out. */
 void fwd_report_init(struct forwarder *fwd);
-/* Update the health conditions and the gauges, at most once a second. */
-void fwd_report(struct forwarder *fwd);
-/* Count and log records that were deleted before the centre had acknowledged them. */
-void fwd_report_lost(struct forwarder *fwd, const struct fwd_source *source, int64_t first,
-                     uint64_t count);
+/* Report the sources that wait for schemas, and origins that are not stored. */
+void fwd_report(struct sti_sink *sink);
 /* Count a record that is left out because it has been at this site before. */
 void fwd_report_loop(struct forwarder *fwd, struct fwd_source *source, int64_t offset);
 /* Log the run of refused records that a source has skipped, if there is one. */
 void fwd_report_skipped(struct forwarder *fwd, struct fwd_source *source);
-/* Log that a source has stopped, or goes on again. */
-void fwd_report_trouble(struct forwarder *fwd, const struct fwd_source *source);
+/* Tell the sink what stops a source, if anything does. */
+void fwd_report_trouble(struct fwd_source *source);
 
 #endif /* STREAMIT_FORWARDER_KAFKA_FORWARDER_H */

@@ -13,11 +13,15 @@
 
 #include "reader.h"
 #include "spans.h"
-#include "topic_names.h"
 
-#define FWD_ORIGIN_HEADER "streamit-origin"
+#define FWD_ORIGIN_HEADER   "streamit-origin"
+#define FWD_NAME_CHARACTERS "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-"
 
-enum { FWD_SITE_MAX = 64, FWD_ORIGIN_SIZE = FWD_SITE_MAX + FWD_TOPIC_MAX + 96 };
+enum {
+    FWD_TOPIC_MAX = 249,
+    FWD_SITE_MAX = 64,
+    FWD_ORIGIN_SIZE = FWD_SITE_MAX + FWD_TOPIC_MAX + 96
+};
 
 /* One partition of the site. */
 struct fwd_origin {

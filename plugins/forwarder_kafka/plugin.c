@@ -1,7 +1,6 @@
 /* plugin.c -- the options and the descriptor of forwarder_kafka, which sends the records of a site
  * to a central cluster. README.md has its rules. */
 #include <librdkafka/rdkafka.h>
-#include <time.h>
 #include <unistd.h>
 
 #include "forwarder.h"
@@ -89,49 +88,6 @@ static int target_check(const char *text, struct sti_err *err)
     return STI_OK;
 }
 
-/* Look for the usual mistakes in `topics`. A list or an MQTT filter is a valid expression that
- * matches no topic, so nothing would be forwarded or reported. The gateway checks the whole syntax,
- * but only in `start`, which `streamitd --check` does not reach.
- * @return the reason, or NULL */
-static const char *topics_mistake(const char *text)
-{
-    const char *alternative = text; /* the beginning of the current one */
-    int depth = 0;
-
-    for (const char *at = text; *at != '\0' && depth >= 0; at++) {
-        if (strchr(",; /#", *at) != NULL) {
-            return "has a character that no topic's name has";
-        }
-        if (at == alternative && (*at == '*' || *at == '+')) {
-            return "has nothing to repeat before a * or +";
-        }
-        if (at == alternative && depth == 0 && strcspn(at, "|") == strlen("_schemas") &&
-            strncmp(at, "_schemas", strlen("_schemas")) == 0) {
-            return "names _schemas, which is never forwarded";
-        }
-
-        if (at[0] == '\\' && at[1] == 'Q') {
-            return NULL; /* quoted text is left to the gateway */
-        }
-        if (at[0] == '\\' && at[1] != '\0') {
-            at++;
-        } else if (*at == '{') {
-            at += strspn(at + 1, "0123456789,");
-        } else if (*at == '[') {
-            at = fwd_class_end(at);
-            if (*at == '\0') {
-                return "has a [ without its ]";
-            }
-        } else if (*at == '(' || *at == '|') {
-            depth += *at == '(';
-            alternative = at + 1;
-        } else if (*at == ')') {
-            depth--;
-        }
-    }
-    return depth != 0 ? "has a parenthesis without its partner" : NULL;
-}
-
 static int registry_check(const struct fwd_registry_conf *conf, struct sti_err *err)
 {
     bool has_url = conf->url != NULL && strcmp(conf->url, FWD_REGISTRY_SAME) != 0;
@@ -159,14 +115,6 @@ static int conf_check(const struct fwd_conf *conf, struct sti_err *err)
                            conf->site);
     }
 
-    const char *mistake = topics_mistake(conf->topics);
-    if (mistake != NULL) {
-        return sti_err_set(err, STI_E_CONFIG,
-                           "topics: \"%.60s\" %s. Write a regular expression such as "
-                           "\"sales|sensors\", or \".*\" for all topics",
-                           conf->topics, mistake);
-    }
-
     int rc = addresses_check(conf->to, err);
     if (rc == STI_OK) {
         rc = target_check(conf->target, err);
@@ -185,42 +133,53 @@ static int conf_check(const struct fwd_conf *conf, struct sti_err *err)
 
 /* ---- lifecycle ------------------------------------------------------------------------------ */
 
-static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
+static int create(const struct sti_host *host, const void *options_conf, void **self,
+                  struct sti_err *err)
 {
-    pthread_condattr_t monotonic;
+    const struct fwd_conf *conf = options_conf;
+    const struct sti_sink_conf sink = {.struct_size = sizeof sink,
+                                       .flags = STI_SINK_SKIPS_RUNS,
+                                       .topics = conf->topics,
+                                       .noun = "the centre",
+                                       .address = conf->to};
 
     int rc = conf_check(conf, err);
     if (rc != STI_OK) {
         return rc;
     }
 
-    struct forwarder *fwd = *self = sti_xcalloc(1, sizeof *fwd);
-    fwd->host = host;
-    fwd->conf = conf;
-    (void)snprintf(fwd->group, sizeof fwd->group, FWD_GROUP_PREFIX "%s", host->instance);
+    struct forwarder *fwd = sti_xcalloc(1, sizeof *fwd);
+    rc = sti_sink_init(&fwd->sink, host, &sink, &fwd_callbacks, err);
+    if (rc != STI_OK) {
+        free(fwd);
+        return rc;
+    }
 
-    pthread_mutex_init(&fwd->mu, NULL);
-    pthread_condattr_init(&monotonic);
-    pthread_condattr_setclock(&monotonic, CLOCK_MONOTONIC);
-    pthread_cond_init(&fwd->changed, &monotonic);
-    pthread_condattr_destroy(&monotonic);
+    fwd->conf = conf;
+    *self = fwd;
     return STI_OK;
+}
+
+static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
+{
+    int rc = sti_sink_stop(self, deadline_ms, err);
+    if (rc == STI_OK) {
+        fwd_producers_abandon(self, deadline_ms);
+    }
+    return rc;
 }
 
 static void destroy(void *self)
 {
-    struct forwarder *fwd = self;
-
-    pthread_cond_destroy(&fwd->changed);
-    pthread_mutex_destroy(&fwd->mu);
-    free(fwd);
+    sti_sink_fini(self);
+    free(self);
 }
 
 static const struct sti_lifecycle lifecycle = {.struct_size = sizeof lifecycle,
                                                .create = create,
-                                               .start = fwd_start,
-                                               .drain = fwd_drain,
-                                               .stop = fwd_stop,
+                                               .start = sti_sink_start,
+                                               .drain = sti_sink_drain,
+                                               .stop = stop,
                                                .destroy = destroy};
 
 static const struct sti_requirement needs_gateway = {.struct_size = sizeof needs_gateway,

@@ -100,7 +100,7 @@ static int socket_open(int domain, int type, int protocol, void *arg)
 static void on_event(rd_kafka_t *client, void *fwd)
 {
     (void)client;
-    fwd_wake(fwd);
+    sti_sink_wake(fwd);
 }
 
 int fwd_producer_open(struct forwarder *fwd, struct fwd_link *link, struct sti_err *err)
@@ -127,7 +127,7 @@ int fwd_producer_open(struct forwarder *fwd, struct fwd_link *link, struct sti_e
     struct fwd_producer *producer = link->producer = sti_xcalloc(1, sizeof *producer);
     producer->client = client;
     producer->events = rd_kafka_queue_get_main(client);
-    producer->progress_us = sti_now_us(fwd->host);
+    producer->progress_us = sti_now_us(fwd->sink.host);
     TAILQ_INIT(&producer->flights);
     return STI_OK;
 }
@@ -209,9 +209,10 @@ uint32_t fwd_producers_collect(struct forwarder *fwd)
 void fwd_producers_abandon(struct forwarder *fwd, uint32_t deadline_ms)
 {
     const struct timespec pause = {.tv_nsec = 5000000};
-    uint64_t until_us = sti_now_us(fwd->host) + MIN(deadline_ms / 2, ABANDON_MS) * UINT64_C(1000);
+    uint64_t until_us =
+        sti_now_us(fwd->sink.host) + MIN(deadline_ms / 2, ABANDON_MS) * UINT64_C(1000);
 
-    while (fwd_producers_collect(fwd) > 0 && sti_now_us(fwd->host) < until_us) {
+    while (fwd_producers_collect(fwd) > 0 && sti_now_us(fwd->sink.host) < until_us) {
         (void)nanosleep(&pause, NULL);
     }
 
@@ -404,9 +405,9 @@ struct fwd_refusal fwd_producer_send(struct forwarder *fwd, struct fwd_producer 
 
     flight->bytes = record->key_len + record->value_len + record->headers_len + RECORD_OVERHEAD +
                     (uint32_t)(sizeof FWD_ORIGIN_HEADER + strlen(origin));
-    flight->sent_us = fwd->now_us;
+    flight->sent_us = fwd->sink.now_us;
     flight->acknowledged_bytes = producer->acknowledged_bytes;
-    flight->is_probe = !is_known(route, flight->slot, fwd->now_us);
+    flight->is_probe = !is_known(route, flight->slot, fwd->sink.now_us);
     if (flight->slot < 0) {
         route->is_probing = true;
     } else {
@@ -414,7 +415,7 @@ struct fwd_refusal fwd_producer_send(struct forwarder *fwd, struct fwd_producer 
     }
 
     if (producer->flight_count++ == 0) {
-        producer->progress_us = fwd->now_us;
+        producer->progress_us = fwd->sink.now_us;
     }
     producer->flight_bytes += flight->bytes;
     producer->probe_bytes += flight->is_probe ? flight->bytes : 0;
@@ -448,13 +449,12 @@ static void flight_acknowledge(struct forwarder *fwd, struct fwd_producer *produ
 {
     struct fwd_flight *oldest = TAILQ_FIRST(&producer->flights);
     if (oldest->overtaken_us == 0) {
-        oldest->overtaken_us = fwd->now_us;
+        oldest->overtaken_us = fwd->sink.now_us;
     }
 
-    flight->route->slots[flight->slot].acknowledged_us = fwd->now_us;
+    flight->route->slots[flight->slot].acknowledged_us = fwd->sink.now_us;
     producer->acknowledged_bytes += flight->bytes;
-    sti_metric_add(fwd->metrics.records, 1);
-    sti_metric_add(fwd->metrics.bytes, flight->bytes);
+    sti_sink_report_delivered(&fwd->sink, 1, flight->bytes);
 
     fwd_source_acknowledged(fwd, flight);
     flight_free(producer, flight);
@@ -485,7 +485,7 @@ static void batch_take(struct forwarder *fwd, struct fwd_link *link, rd_kafka_ev
         const struct fwd_refusal refusal = veto.is_own_cluster ? veto : refusal_of(message->err);
         bool is_answer = flight->slot < 0 && atomic_load(&flight->route->partition_count) > 0;
         if (is_answer || fwd_source_skips(fwd, flight, refusal)) {
-            producer->progress_us = fwd->now_us;
+            producer->progress_us = fwd->sink.now_us;
             flight_free(producer, flight);
             continue;
         }
@@ -506,11 +506,11 @@ static void batch_take(struct forwarder *fwd, struct fwd_link *link, rd_kafka_ev
 
     if (oldest.sent_us != FWD_NEVER) {
         window_acknowledge(&link->window, producer->acknowledged_bytes - oldest.acknowledged_bytes,
-                           fwd->now_us - oldest.sent_us, oldest.is_probe);
-        producer->progress_us = fwd->now_us;
+                           fwd->sink.now_us - oldest.sent_us, oldest.is_probe);
+        producer->progress_us = fwd->sink.now_us;
         link->restart_pause_us = 0;
-        fwd->away_us = 0;
-        fwd->last_error[0] = '\0';
+        fwd->sink.away_us = 0;
+        fwd->sink.last_error[0] = '\0';
     }
 }
 
@@ -543,7 +543,7 @@ static void error_take(struct forwarder *fwd, struct fwd_producer *producer,
     /* Each broker has had a more exact error. */
     if (code != RD_KAFKA_RESP_ERR__ALL_BROKERS_DOWN) {
         bool blames_library = code == RD_KAFKA_RESP_ERR__AUTHENTICATION && has_old_scram(producer);
-        (void)snprintf(fwd->last_error, sizeof fwd->last_error, "%.190s%s", text,
+        (void)snprintf(fwd->sink.last_error, sizeof fwd->sink.last_error, "%.190s%s", text,
                        blames_library ? ". SCRAM with Kafka 4 needs librdkafka 2.6.1" : "");
     }
     if (code == RD_KAFKA_RESP_ERR__ALL_BROKERS_DOWN || rd_kafka_event_error_is_fatal(event)) {

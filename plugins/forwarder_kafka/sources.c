@@ -53,48 +53,40 @@ static void target_format(const struct fwd_conf *conf, const char *topic, char o
     out[len] = '\0';
 }
 
-void *fwd_source_assigned(void *user, struct sti_gateway_partition *partition, const char *topic,
-                          int32_t index)
+void fwd_source_assigned(struct sti_sink_partition *part)
 {
-    struct forwarder *fwd = user;
+    struct forwarder *fwd = fwd_of(part->sink);
+    struct fwd_source *source = fwd_source_of(part);
     struct sti_gateway_assignment assignment = {.struct_size = sizeof assignment};
     char target[TARGET_SIZE];
 
-    target_format(fwd->conf, topic, target);
-    struct fwd_source *source = sti_xcalloc(1, sizeof *source + strlen(target) + 1);
-    memcpy(source->target, target, strlen(target) + 1);
-    source->partition = partition;
-    source->topic = topic;
-    source->index = index;
+    target_format(fwd->conf, part->topic, target);
+    source->target = sti_xstrdup(target);
     source->taken.offset = -1;
     source->link = &fwd->main;
     TAILQ_INIT(&source->flights);
 
-    fwd->gateway->describe_partition(partition, &assignment);
-    source->origin = fwd_origin_acquire(&fwd->origins, topic, index, assignment.topic_id);
-    source->schemas = (struct fwd_schema_use){.topic = topic, .target = source->target};
+    fwd->sink.gateway->describe_partition(part->handle, &assignment);
+    source->origin = fwd_origin_acquire(&fwd->origins, part->topic, part->index, part->topic_id);
+    source->schemas = (struct fwd_schema_use){.topic = part->topic, .target = source->target};
     source->first_commit = assignment.committed;
     source->first_end = -1;
-    source->spread = fwd_spread_of(fwd->conf->site, topic, index);
-
-    TAILQ_INSERT_TAIL(&fwd->sources, source, node);
+    source->spread = fwd_spread_of(fwd->conf->site, part->topic, part->index);
     fwd->source_count++;
-    fwd->group_error.code = STI_OK;
-    return source;
 }
 
 /* Leave the flights of a source to their producer, and count those that the log no longer has. */
-static void flights_drop(struct forwarder *fwd, struct fwd_source *source)
+static void flights_drop(struct fwd_source *source)
 {
     struct fwd_flight *flight;
     uint64_t lost_count = 0;
 
     TAILQ_FOREACH (flight, &source->flights, in_source) {
         flight->source = NULL;
-        lost_count += flight->offset < source->deleted_end;
+        lost_count += flight->offset < source->part.deleted_end;
     }
     if (lost_count > 0) {
-        fwd_report_lost(fwd, source, TAILQ_FIRST(&source->flights)->offset, lost_count);
+        sti_sink_report_lost(&source->part, TAILQ_FIRST(&source->flights)->offset, lost_count);
     }
 
     TAILQ_INIT(&source->flights);
@@ -102,26 +94,16 @@ static void flights_drop(struct forwarder *fwd, struct fwd_source *source)
     source->taken.offset = -1;
 }
 
-void fwd_source_revoked(void *user, void *state)
+void fwd_source_revoked(struct sti_sink_partition *part)
 {
-    struct forwarder *fwd = user;
-    struct fwd_source *source = state;
+    struct forwarder *fwd = fwd_of(part->sink);
+    struct fwd_source *source = fwd_source_of(part);
 
-    flights_drop(fwd, source);
+    flights_drop(source);
     fwd_report_skipped(fwd, source);
     fwd_origin_release(source->origin);
-    TAILQ_REMOVE(&fwd->sources, source, node);
     fwd->source_count--;
-    free(source);
-}
-
-void fwd_sources_free(struct forwarder *fwd)
-{
-    for (struct fwd_source *source = TAILQ_FIRST(&fwd->sources), *next; source != NULL;
-         source = next) {
-        next = TAILQ_NEXT(source, node);
-        fwd_source_revoked(fwd, source);
-    }
+    free(source->target);
 }
 
 /* ---- trouble -------------------------------------------------------------------------------- */
@@ -131,28 +113,25 @@ static int64_t log_end_of(struct forwarder *fwd, const struct fwd_source *source
 {
     struct sti_gateway_assignment assignment = {.struct_size = sizeof assignment};
 
-    fwd->gateway->describe_partition(source->partition, &assignment);
-    return MAX(assignment.committed + fwd->gateway->lag(source->partition), offset + 1);
+    fwd->sink.gateway->describe_partition(source->part.handle, &assignment);
+    return MAX(assignment.committed + fwd->sink.gateway->lag(source->part.handle), offset + 1);
 }
 
 static void trouble_set(struct forwarder *fwd, struct fwd_source *source, enum fwd_trouble trouble)
 {
     bool is_news = trouble != source->trouble;
-    bool was_stopped = fwd_source_is_stopped(source);
 
     source->trouble = trouble;
     source->retry_us = 0;
     if (is_news) {
-        source->trouble_us = fwd->now_us;
+        source->trouble_us = fwd->sink.now_us;
         fwd_report_skipped(fwd, source);
     }
-    if (is_news && (was_stopped || fwd_source_is_stopped(source))) {
-        fwd_report_trouble(fwd, source);
-    }
+    fwd_report_trouble(source);
 
     if (fwd_source_is_stopped(source)) {
         uint64_t max_s = trouble == FWD_REFUSED ? RETRY_RECORD_MAX_S : RETRY_TOPIC_MAX_S;
-        source->retry_us = fwd_retry_us(fwd->now_us, source->trouble_us, max_s);
+        source->retry_us = fwd_retry_us(fwd->sink.now_us, source->trouble_us, max_s);
     }
     if (trouble == FWD_REFUSED) {
         fwd_origin_set_refused(&fwd->origins, source->origin, source->refused_offset + 1,
@@ -186,13 +165,13 @@ void fwd_sources_refused(struct forwarder *fwd, const struct fwd_flight *flight,
     if (cause == FWD_CAUSE_PRODUCER || (!is_question && (source == NULL || source->is_judged))) {
         return;
     }
-    fwd->away_us = 0; /* a refusal is a response too */
+    fwd->sink.away_us = 0; /* a refusal is a response too */
 
     /* Block the sources that have records for the topic, so that they do not each find that out. */
     if (is_question || cause == FWD_CAUSE_TOPIC) {
-        TAILQ_FOREACH (source, &fwd->sources, node) {
+        FWD_SOURCES_FOREACH (source, fwd) {
             bool has_records = source == flight->source || source->flight_count > 0 ||
-                               (source->is_paused && !source->is_held);
+                               (source->part.is_paused && !source->is_held);
             if (has_records && source->route == flight->route) {
                 source->link->restart_pause_us = 0;
                 block(fwd, source, refusal);
@@ -222,16 +201,17 @@ void fwd_sources_stalled(struct forwarder *fwd, const struct fwd_link *link, uin
     const struct fwd_flight *oldest = TAILQ_FIRST(&link->producer->flights);
     struct fwd_source *source;
 
-    TAILQ_FOREACH (source, &fwd->sources, node) {
+    FWD_SOURCES_FOREACH (source, fwd) {
         const struct fwd_flight *first = TAILQ_FIRST(&source->flights);
-        bool has_asked = oldest->slot < 0 && source->route == oldest->route && source->is_paused;
+        bool has_asked =
+            oldest->slot < 0 && source->route == oldest->route && source->part.is_paused;
         if (source->link != link || !(has_asked || (first != NULL && first->sent_us <= sent_us))) {
             continue;
         }
 
         if (!link->is_single) {
             single_out(fwd, source, FWD_SUSPECT);
-        } else if (fwd->away_us == 0) {
+        } else if (fwd->sink.away_us == 0) {
             block(fwd, source, silence);
         } else if (source->trouble == FWD_SUSPECT) {
             trouble_set(fwd, source, FWD_FINE); /* the whole centre is away */
@@ -239,15 +219,12 @@ void fwd_sources_stalled(struct forwarder *fwd, const struct fwd_link *link, uin
     }
 }
 
-void fwd_source_skipped(void *user, void *state, int64_t first, int64_t end)
+void fwd_source_deleted(struct sti_sink_partition *part)
 {
-    struct forwarder *fwd = user;
-    struct fwd_source *source = state;
+    struct forwarder *fwd = fwd_of(part->sink);
+    struct fwd_source *source = fwd_source_of(part);
 
-    source->deleted_end = end;
-    fwd_report_lost(fwd, source, first, (uint64_t)(end - first));
-
-    if (source->trouble == FWD_REFUSED && source->refused_offset < end) {
+    if (source->trouble == FWD_REFUSED && source->refused_offset < part->deleted_end) {
         fwd_origin_set_refused(&fwd->origins, source->origin, 0, 0);
         trouble_set(fwd, source, FWD_SEARCHING);
     }
@@ -277,8 +254,8 @@ static bool is_ready(struct forwarder *fwd, struct fwd_source *source)
     if (source->is_held || source->link != link) {
         return false;
     }
-    return source->trouble == FWD_FINE ||
-           (source->flight_count < source->flights_max && fwd_is_due(fwd, source->retry_us));
+    return source->trouble == FWD_FINE || (source->flight_count < source->flights_max &&
+                                           sti_sink_is_due(&fwd->sink, source->retry_us));
 }
 
 static bool can_send(struct forwarder *fwd, struct fwd_source *source)
@@ -293,17 +270,7 @@ static bool must_pause(struct forwarder *fwd)
     const struct fwd_producer *producer = fwd->main.producer;
     bool is_full = producer != NULL && producer->failed_us == 0 && !fwd_link_has_room(&fwd->main);
 
-    return is_full || fwd->drain_us != 0 || !fwd_is_due(fwd, fwd->send_us);
-}
-
-static void client_pause(struct forwarder *fwd, bool pauses)
-{
-    if (pauses && !fwd->is_paused) {
-        fwd->gateway->pause(fwd->client);
-    } else if (!pauses && fwd->is_paused) {
-        fwd->gateway->resume(fwd->client);
-    }
-    fwd->is_paused = pauses;
+    return is_full || !sti_sink_is_due(&fwd->sink, fwd->send_us);
 }
 
 static void rate_charge(struct forwarder *fwd, uint32_t bytes)
@@ -311,7 +278,7 @@ static void rate_charge(struct forwarder *fwd, uint32_t bytes)
     uint64_t rate = (uint64_t)fwd->conf->bytes_per_s;
 
     if (rate > 0) {
-        uint64_t earliest_us = fwd->now_us - MIN(fwd->now_us, BURST_US);
+        uint64_t earliest_us = fwd->sink.now_us - MIN(fwd->sink.now_us, BURST_US);
         uint64_t credit = bytes * FWD_SECOND_US + fwd->rate_remainder;
 
         fwd->send_us = MAX(fwd->send_us, earliest_us) + credit / rate;
@@ -333,7 +300,7 @@ static struct fwd_flight *flight_send(struct forwarder *fwd, struct fwd_source *
     }
 
     if (flight->slot >= 0 || atomic_load(&flight->route->partition_count) == 0) {
-        source->is_paused = true;
+        source->part.is_paused = true;
         fwd_fail(fwd, producer);
         fwd_sources_refused(fwd, flight, refusal, 0);
     }
@@ -380,7 +347,7 @@ static bool record_send(struct forwarder *fwd, struct fwd_source *source,
     }
 
     int32_t slot = fwd_route_slot(source->route, record, source->spread, span->partition_count);
-    if (!fwd_route_is_open(source->route, slot, fwd->now_us)) {
+    if (!fwd_route_is_open(source->route, slot, fwd->sink.now_us)) {
         source->awaited_slot = slot;
         return false;
     }
@@ -408,7 +375,7 @@ static bool source_prepare(struct forwarder *fwd, struct fwd_source *source, int
 {
     /* The lag counts from the commit, so this is the end of the log or a later offset. */
     if (source->first_end < 0) {
-        int64_t lag = fwd->gateway->lag(source->partition);
+        int64_t lag = fwd->sink.gateway->lag(source->part.handle);
         source->first_end = lag > 0 ? offset + lag : -1;
     }
     if (source->owes_commit || !fwd_origin_load(&fwd->origins, source->origin)) {
@@ -448,32 +415,30 @@ static bool record_forward(struct forwarder *fwd, struct fwd_source *source,
     return is_sent;
 }
 
-bool fwd_source_offered(void *user, void *state, const struct sti_record *record,
+bool fwd_source_offered(struct sti_sink_partition *part, const struct sti_record *record,
                         int32_t leader_epoch)
 {
-    struct forwarder *fwd = user;
-    struct fwd_source *source = state;
+    struct forwarder *fwd = fwd_of(part->sink);
+    struct fwd_source *source = fwd_source_of(part);
 
     source->awaited_slot = -1;
     if (fwd_origins_has_own(&fwd->origins, record)) {
         fwd_report_loop(fwd, source, record->offset);
     } else if (!record_forward(fwd, source, *record, leader_epoch)) {
-        source->is_paused = true;
         return false;
     }
 
     source->taken = (struct fwd_mark){record->offset, leader_epoch};
     if (source->flight_count == 0) {
-        fwd->gateway->commit(source->partition, record->offset, leader_epoch);
+        sti_sink_commit(&source->part, record->offset, leader_epoch);
     }
 
-    client_pause(fwd, must_pause(fwd));
+    sti_sink_pause_all(&fwd->sink, must_pause(fwd));
     return true;
 }
 
 /* Remove a flight that will not be sent again. */
-static void flight_settle(struct forwarder *fwd, struct fwd_source *source,
-                          struct fwd_flight *flight)
+static void flight_settle(struct fwd_source *source, struct fwd_flight *flight)
 {
     bool was_first = flight == TAILQ_FIRST(&source->flights);
     TAILQ_REMOVE(&source->flights, flight, in_source);
@@ -483,7 +448,7 @@ static void flight_settle(struct forwarder *fwd, struct fwd_source *source,
     if (was_first && !source->owes_commit) {
         const struct fwd_flight *oldest = TAILQ_FIRST(&source->flights);
         struct fwd_mark mark = oldest == NULL ? source->taken : oldest->previous;
-        fwd->gateway->commit(source->partition, mark.offset, mark.epoch);
+        sti_sink_commit(&source->part, mark.offset, mark.epoch);
     }
 }
 
@@ -499,8 +464,8 @@ bool fwd_source_skips(struct forwarder *fwd, struct fwd_flight *flight, struct f
         source->skipped_first = flight->offset;
     }
     source->refused_offset = flight->offset;
-    sti_metric_add(fwd->metrics.skipped, 1);
-    flight_settle(fwd, source, flight);
+    sti_metric_add(fwd->skipped, 1);
+    flight_settle(source, flight);
 
     if (flight->offset + 1 >= source->origin->spans.backlog_end) {
         trouble_set(fwd, source, FWD_FINE);
@@ -521,7 +486,7 @@ void fwd_source_acknowledged(struct forwarder *fwd, struct fwd_flight *flight)
         fwd_origin_set_refused(&fwd->origins, source->origin, 0, 0);
         source->owes_commit = source->flight_count == 1;
     }
-    flight_settle(fwd, source, flight);
+    flight_settle(source, flight);
 
     /* An acknowledgement from a producer that has failed says nothing about the suspects. */
     if (source->trouble != FWD_FINE && !source->is_judged && --source->suspect_count == 0) {
@@ -535,14 +500,14 @@ void fwd_sources_rewind(struct forwarder *fwd, const struct fwd_link *link)
 {
     struct fwd_source *source;
 
-    TAILQ_FOREACH (source, &fwd->sources, node) {
+    FWD_SOURCES_FOREACH (source, fwd) {
         if (source->link != link) {
             continue;
         }
 
         if (source->flight_count > 0) {
-            flights_drop(fwd, source);
-            fwd->gateway->rewind(source->partition);
+            flights_drop(source);
+            fwd->sink.gateway->rewind(source->part.handle);
         }
         source->route = NULL;
         source->is_judged = false;
@@ -553,8 +518,8 @@ bool fwd_sources_need(struct forwarder *fwd, const struct fwd_link *link)
 {
     struct fwd_source *source;
 
-    TAILQ_FOREACH (source, &fwd->sources, node) {
-        if (source->is_paused && is_ready(fwd, source) && source->link == link) {
+    FWD_SOURCES_FOREACH (source, fwd) {
+        if (source->part.is_paused && is_ready(fwd, source) && source->link == link) {
             return true;
         }
     }
@@ -565,7 +530,7 @@ void fwd_sources_close(struct forwarder *fwd)
 {
     struct fwd_source *source;
 
-    TAILQ_FOREACH (source, &fwd->sources, node) {
+    FWD_SOURCES_FOREACH (source, fwd) {
         fwd_origin_close(&fwd->origins, source->origin,
                          log_end_of(fwd, source, source->taken.offset));
     }
@@ -575,14 +540,14 @@ void fwd_sources_release(struct forwarder *fwd)
 {
     struct fwd_source *source;
 
-    TAILQ_FOREACH (source, &fwd->sources, node) {
+    FWD_SOURCES_FOREACH (source, fwd) {
         if (source->owes_commit && fwd_origin_is_stored(&fwd->origins, source->origin)) {
             source->owes_commit = false;
-            fwd->gateway->commit(source->partition, source->taken.offset, source->taken.epoch);
+            sti_sink_commit(&source->part, source->taken.offset, source->taken.epoch);
         }
         if (source->is_held) {
-            source->is_held = source->is_paused = false;
-            fwd->gateway->resume_partition(source->partition);
+            source->is_held = false;
+            sti_sink_resume(&source->part);
         }
     }
 }
@@ -591,17 +556,16 @@ void fwd_sources_resume(struct forwarder *fwd)
 {
     struct fwd_source *source;
 
-    TAILQ_FOREACH (source, &fwd->sources, node) {
-        if (!source->is_paused || !can_send(fwd, source)) {
+    FWD_SOURCES_FOREACH (source, fwd) {
+        if (!source->part.is_paused || !can_send(fwd, source)) {
             continue;
         }
 
         if (source->route == NULL ||
-            fwd_route_is_open(source->route, source->awaited_slot, fwd->now_us)) {
-            source->is_paused = false;
-            fwd->gateway->resume_partition(source->partition);
+            fwd_route_is_open(source->route, source->awaited_slot, fwd->sink.now_us)) {
+            sti_sink_resume(&source->part);
         }
     }
 
-    client_pause(fwd, must_pause(fwd));
+    sti_sink_pause_all(&fwd->sink, must_pause(fwd));
 }

@@ -118,7 +118,7 @@ class Guides(harness.TestCase):
     def test_the_sink_example(self):
         def wait_committed(count):
             def committed():
-                group = self.cli(node, "group", "describe", "streamit.sink.file_sink", "--json", status=None)
+                group = self.cli(node, "group", "describe", "streamit.forwarder.file_sink", "--json", status=None)
                 return group.status == 0 and sum(row["committed"] or 0 for row in group.json["partitions"])
 
             harness.until(f"{count} records are committed", lambda: committed() == count)
@@ -141,7 +141,7 @@ class Guides(harness.TestCase):
         open(self.path("file"), "wb").close()
         os.replace(self.path("file"), out)
         wait_committed(100)
-        self.assertNotIn("sink_failed", node.get("/ready")[1])
+        self.assertNotIn("forwarder_away", node.get("/ready")[1])
 
         self.assertEqual(node.stop(), 0)
         node.start()

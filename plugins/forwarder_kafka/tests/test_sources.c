@@ -37,12 +37,13 @@ static void source_fill(struct fwd_source *source, struct fwd_flight flights[FLI
 static void test_acknowledgements_in_every_order(void **state)
 {
     const struct sti_gateway gateway = {.commit = commit};
-    struct forwarder fwd = {.gateway = &gateway};
+    struct forwarder fwd = {.sink.gateway = &gateway};
     struct fwd_flight flights[FLIGHTS];
 
     (void)state;
     struct fwd_source *source = sti_xcalloc(1, sizeof *source);
     struct fwd_origin origin = {0};
+    source->part.sink = &fwd.sink;
     source->origin = &origin;
     TAILQ_INIT(&source->flights);
 

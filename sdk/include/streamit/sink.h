@@ -93,7 +93,7 @@ struct sti_sink_callbacks {
 /* What a sink reads, and how reports name its target. The texts are borrowed until sti_sink_fini. */
 struct sti_sink_conf {
     uint32_t struct_size;
-    uint32_t reserved;   /* 0 */
+    uint32_t flags;      /* STI_SINK_SKIPS_RUNS */
     const char *topics;  /* the option `topics`: see STI_SUBSCRIBE_PATTERN */
     const char *noun;    /* "the receiver" */
     const char *address; /* "https://example.com"; never a secret */
@@ -101,6 +101,10 @@ struct sti_sink_conf {
      * matches `topics`. It is reported if it does not exist. */
     const char *dead_letter_topic;
 };
+
+/* The plugin also gives up the refused records that directly follow one which an operator has
+ * skipped. The report with the command says so. */
+#define STI_SINK_SKIPS_RUNS 0x1u
 
 /* ---- lifecycle; on the threads that call struct sti_lifecycle -------------------------------- */
 
@@ -114,9 +118,9 @@ int sti_sink_init(struct sti_sink *sink, const struct sti_host *host,
 void sti_sink_fini(struct sti_sink *sink);
 
 /* These fit the slots of struct sti_lifecycle. */
-int sti_sink_start(void *sink, struct sti_err *err);
-int sti_sink_drain(void *sink, uint32_t deadline_ms, struct sti_err *err);
-int sti_sink_stop(void *sink, uint32_t deadline_ms, struct sti_err *err);
+int sti_sink_start(void *self, struct sti_err *err);
+int sti_sink_drain(void *self, uint32_t deadline_ms, struct sti_err *err);
+int sti_sink_stop(void *self, uint32_t deadline_ms, struct sti_err *err);
 
 /* ---- steps ---------------------------------------------------------------------------------- */
 

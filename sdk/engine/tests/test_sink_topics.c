@@ -1,4 +1,4 @@
-/* test_topic_names.c -- which parts of an expression are the names of single topics. */
+/* test_sink_topics.c -- which parts of an expression are the names of single topics. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -8,7 +8,7 @@
 
 #include <cmocka.h>
 
-#include "../topic_names.h"
+#include "../sink_private.h"
 
 enum { FOUND_SIZE = 512 };
 
@@ -37,22 +37,22 @@ static void test_only_plain_alternatives_are_names(void **state)
 
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
         char found[FOUND_SIZE] = "";
-        fwd_topic_names(cases[i][0], append, found);
+        sti_sink_topic_names(cases[i][0], append, found);
         assert_string_equal(found, cases[i][1]);
     }
 }
 
 static void test_a_name_that_is_too_long_is_left_out(void **state)
 {
-    char expression[FWD_TOPIC_MAX + 2] = "", found[FOUND_SIZE] = "";
+    char expression[SINK_TOPIC_MAX + 2] = "", found[FOUND_SIZE] = "";
     (void)state;
 
-    memset(expression, 'a', FWD_TOPIC_MAX + 1);
-    fwd_topic_names(expression, append, found);
+    memset(expression, 'a', SINK_TOPIC_MAX + 1);
+    sti_sink_topic_names(expression, append, found);
     assert_string_equal(found, "");
 
-    fwd_topic_names(expression + 1, append, found);
-    assert_int_equal(strlen(found), FWD_TOPIC_MAX + 1);
+    sti_sink_topic_names(expression + 1, append, found);
+    assert_int_equal(strlen(found), SINK_TOPIC_MAX + 1);
 }
 
 int main(void)
