@@ -141,7 +141,7 @@ class Guides(harness.TestCase):
         open(self.path("file"), "wb").close()
         os.replace(self.path("file"), out)
         wait_committed(100)
-        self.assertNotIn("forwarder_away", node.get("/ready")[1])
+        harness.until("the failure is gone", lambda: "forwarder_away" not in node.get("/ready")[1])
 
         self.assertEqual(node.stop(), 0)
         node.start()

@@ -55,9 +55,23 @@ static void test_a_name_that_is_too_long_is_left_out(void **state)
     assert_int_equal(strlen(found), SINK_TOPIC_MAX + 1);
 }
 
+static void test_topics_may_not_name_the_dead_letters(void **state)
+{
+    struct sti_sink_conf conf = {.topics = "orders|dead", .dead_letter_topic = "dead"};
+    struct sti_err err;
+    (void)state;
+
+    assert_int_equal(sti_sink_topics_check(&conf, &err), STI_E_CONFIG);
+    assert_non_null(strstr(err.msg, "dead-letter topic dead"));
+
+    conf.topics = "orders|dead.*|deadline";
+    assert_int_equal(sti_sink_topics_check(&conf, &err), STI_OK);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {cmocka_unit_test(test_only_plain_alternatives_are_names),
-                                       cmocka_unit_test(test_a_name_that_is_too_long_is_left_out)};
+                                       cmocka_unit_test(test_a_name_that_is_too_long_is_left_out),
+                                       cmocka_unit_test(test_topics_may_not_name_the_dead_letters)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
