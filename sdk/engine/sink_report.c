@@ -183,11 +183,15 @@ static uint64_t partitions_report(struct sti_sink *sink)
 
     for (int kind = STI_SINK_CLEAR + 1; kind < OBSTACLES; kind++) {
         char detail[SINK_DETAIL_SIZE] = "";
+        if (first[kind] != NULL) {
+            (void)snprintf(detail, sizeof detail, "%s", first[kind]);
+        }
         if (counts[kind] > 1) {
-            (void)snprintf(detail, sizeof detail, "%s. Other such partitions: %u", first[kind],
+            size_t len = strlen(detail);
+            (void)snprintf(detail + len, sizeof detail - len, ". Other such partitions: %u",
                            counts[kind] - 1);
         }
-        condition_set(sink, names[kind], counts[kind] == 1 ? first[kind] : detail);
+        condition_set(sink, names[kind], detail);
         stopped += counts[kind];
     }
 

@@ -117,9 +117,12 @@ int sti_sink_init(struct sti_sink *sink, const struct sti_host *host,
 /* Call it in `destroy`. */
 void sti_sink_fini(struct sti_sink *sink);
 
-/* These fit the slots of struct sti_lifecycle. */
+/* The slot `start` of struct sti_lifecycle: open the client, call `start`, and join the group.
+ * @return STI_OK; STI_E_CONFIG (`topics` is not valid), or the error of the gateway or of `start` */
 int sti_sink_start(void *self, struct sti_err *err);
+/* The slot `drain`: wait a little for the target, store the commits, and leave. @return STI_OK */
 int sti_sink_drain(void *self, uint32_t deadline_ms, struct sti_err *err);
+/* The slot `stop`: revoke all partitions, and call `close`. @return STI_OK, STI_E_TIMED_OUT */
 int sti_sink_stop(void *self, uint32_t deadline_ms, struct sti_err *err);
 
 /* ---- steps ---------------------------------------------------------------------------------- */
