@@ -203,13 +203,14 @@ groups:
           summary: "The mirror on {{ $labels.instance }} is down, is behind its source, or cannot copy a topic or a group"
           runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamitmirrorbehind"
 
+      # The target is the centre of forwarder_kafka, or the URL of forwarder_http.
       - alert: StreamItCentreAway
         expr: streamit_forwarder_away_seconds > 0
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: >-
-            {{ $labels.instance }} has not reached its centre for {{ $value | humanizeDuration }}, and
+            {{ $labels.forwarder }} on {{ $labels.instance }} has not reached its target for {{ $value | humanizeDuration }}, and
             {{ with printf "streamit_forwarder_waiting_records{namespace=%q,instance=%q,forwarder=%q}" $labels.namespace $labels.instance $labels.forwarder | query }}{{ . | first | value | printf "%.0f" }}{{ end }}
             records wait
           runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamitcentreaway"
@@ -219,7 +220,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} does not forward {{ $value }} partitions or topics"
+          summary: "{{ $labels.forwarder }} on {{ $labels.instance }} does not forward {{ $value }} partitions or topics"
           runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamitforwarderstopped"
 
       - alert: StreamItForwarderLostRecords
@@ -229,3 +230,11 @@ groups:
         annotations:
           summary: 'Within an hour, {{ $labels.instance }} has deleted about {{ $value | printf "%.0f" }} records before they were forwarded'
           runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamitforwarderlostrecords"
+
+      - alert: StreamItForwarderDeadLetters
+        expr: increase(streamit_forwarder_dead_letters_total[1h]) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: 'Within an hour, {{ $labels.forwarder }} on {{ $labels.instance }} has moved about {{ $value | printf "%.0f" }} records to its dead-letter topic'
+          runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamitforwarderdeadletters"

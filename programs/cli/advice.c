@@ -170,26 +170,32 @@ const struct advice advice[] = {
      "Create or fix the dead-letter topic. The user who has set it needs write on it, and read "
      "on the source. The node keeps trying. See StreamItDeadLettersFailing in "
      "docs/reference/OPERATIONS.md."},
-    {"forwarder_away", true, "The records wait on this site's disk until retention deletes them.",
-     "Check the link, and the options `to` and `properties`. The forwarder keeps trying."},
+    {"forwarder_away", true, "The records wait in their topics until retention deletes them.",
+     "Check the target and the network. Its address is the option `url`, or `to` with "
+     "`properties`. The forwarder keeps trying."},
     {"forwarder_record_refused", true, "The later records of this partition wait.",
-     "Change the topic's limits at the centre; the forwarder keeps trying. Or give up the refused "
-     "records with the command above."},
-    {"forwarder_topic_refused", true, "The records for this topic wait.",
-     "Check the topic and the rights at the centre, and the option `target`. The forwarder keeps "
-     "trying."},
+     "Make the target accept the record; the forwarder keeps trying. Or give it up with the "
+     "command above. For a URL, the option `dead_letter_topic` sets such records aside."},
+    {"forwarder_topic_refused", true, "The records for this target wait.",
+     "For a URL, check the options `url`, `credentials`, `headers` and `secret`. For a centre, "
+     "check the option `target`, and that topic and its rights. The forwarder keeps trying."},
     {"forwarder_topic_missing", true,
      "If the name is misspelled, retention deletes records that were never forwarded.",
      "Correct the name and run `streamit reload`, or create the topic. `streamit topic list` shows "
      "the topics."},
     {"forwarder_schema_waits", true, "The later records of this partition wait.",
-     "Check the forwarder's options `registry` and `registry_credentials`, and the subject at the "
-     "centre. See \"Records with IDs of a registry\" in docs/guides/remote-site.md."},
+     "Check the schema registry. For a centre, also check the options `registry` and "
+     "`registry_credentials`, and see \"Records with IDs of a registry\" in "
+     "docs/guides/remote-site.md."},
     {"forwarder_origins_failed", true, "The centre needs these origins to drop duplicates.",
      "Remove the cause, such as a full disk or a deny rule. The forwarder keeps trying."},
-    {"forwarder_records_lost", true, "The centre does not get these records.",
+    {"forwarder_records_lost", true, "The target does not get these records.",
      "The log event forwarder_records_lost has their offsets. This is shown for a day, or until a "
      "restart."},
+    {"forwarder_dead_letters", true, "The target has not got these records.",
+     "`streamit consume TOPIC --from beginning --format json` shows them, with the reasons in "
+     "their "
+     "headers. This is shown for an hour, or until a restart."},
     {"forwarder_group_failed", true, "All records wait.",
      "Remove the cause, such as a deny rule. The forwarder keeps trying."},
     {"condition", true, "The node reports that this needs attention.",

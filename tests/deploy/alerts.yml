@@ -13,6 +13,7 @@ tests:
       - { series: 'streamit_forwarder_stopped_partitions{forwarder="f",instance="s"}', values: "0x39 1x3 0x148" }
       - { series: 'streamit_forwarder_missing_topics{forwarder="f",instance="s"}', values: "0x192" }
       - { series: 'streamit_forwarder_lost_records_total{forwarder="f",instance="s"}', values: "0x192" }
+      - { series: 'streamit_forwarder_dead_letters_total{forwarder="f",instance="s"}', values: "0x192" }
       - { series: 'streamit_mirror_lag_seconds{topic="t",instance="m"}', values: "0x39 0+15x11 0x140" }
       - { series: 'streamit_mirror_groups_not_copied{instance="m"}', values: "0x39 1x11 0x140" }
       - { series: 'streamit_queue_dead_letters_waiting{group="q",instance="a"}', values: "0x39 stale _x7 0x7 3x8 0x130" }
@@ -463,7 +464,7 @@ tests:
         exp_alerts:
           - exp_labels: { forwarder: f, instance: s, severity: warning }
             exp_annotations:
-              summary: s has not reached its centre for 15m 0s, and 1500 records wait
+              summary: f on s has not reached its target for 15m 0s, and 1500 records wait
               runbook_url: /user/OPERATIONS.md#streamitcentreaway
       - { alertname: StreamItCentreAway, eval_time: 35m, exp_alerts: [] }
 
@@ -478,7 +479,7 @@ tests:
         exp_alerts:
           - exp_labels: { forwarder: f, instance: s, severity: warning }
             exp_annotations:
-              summary: s does not forward 2 partitions or topics
+              summary: f on s does not forward 2 partitions or topics
               runbook_url: /user/OPERATIONS.md#streamitforwarderstopped
       - { alertname: StreamItForwarderStopped, eval_time: 35m, exp_alerts: [] }
 
@@ -496,3 +497,18 @@ tests:
               summary: Within an hour, s has deleted about 20 records before they were forwarded
               runbook_url: /user/OPERATIONS.md#streamitforwarderlostrecords
       - { alertname: StreamItForwarderLostRecords, eval_time: 140m, exp_alerts: [] }
+
+  - name: StreamItForwarderDeadLetters
+    interval: 1m
+    input_series:
+      - { series: 'streamit_forwarder_dead_letters_total{forwarder="f",instance="s"}', values: "0x70 3x80" }
+    alert_rule_test:
+      - { alertname: StreamItForwarderDeadLetters, eval_time: 70m, exp_alerts: [] }
+      - alertname: StreamItForwarderDeadLetters
+        eval_time: 75m
+        exp_alerts:
+          - exp_labels: { forwarder: f, instance: s, severity: warning }
+            exp_annotations:
+              summary: Within an hour, f on s has moved about 3 records to its dead-letter topic
+              runbook_url: /user/OPERATIONS.md#streamitforwarderdeadletters
+      - { alertname: StreamItForwarderDeadLetters, eval_time: 140m, exp_alerts: [] }

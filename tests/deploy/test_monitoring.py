@@ -57,6 +57,7 @@ ALERTS = {
     "StreamItCentreAway": {},
     "StreamItForwarderStopped": {},
     "StreamItForwarderLostRecords": {},
+    "StreamItForwarderDeadLetters": {},
 }
 
 

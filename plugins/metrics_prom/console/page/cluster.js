@@ -94,16 +94,23 @@ const nodeLinks = ids => ids.length === 1 ? [link(`Node ${ids[0]}`, {node: ids[0
 const forwarderGroup = instance => `streamit.forwarder.${instance}`;
 
 // What the running nodes report about the forwarder with this group, as problems. Lost records do not stop it.
-const forwarderProblems = group => reportedProblems([...state.nodes.values()].filter(node => !node.down && !node.error),
-  (instance, condition) => forwarderGroup(instance) === group && condition !== 'forwarder_records_lost');
+const forwarderProblems = (group, ...ignored) => reportedProblems([...state.nodes.values()].filter(node => !node.down && !node.error),
+  (instance, condition) => forwarderGroup(instance) === group && !['forwarder_records_lost', ...ignored].includes(condition));
 
-// Each node of a site counts the records that wait in its own share of the partitions. Their sum is what matters.
+// Each node counts the records that wait in its own share of the partitions. Their sum is what matters.
 function awayText(details) {
-  const waiting = /\d+(?= records wait)/, total = sum(details, detail => Number(waiting.exec(detail)));
-  return details[0].replace(waiting, count(total)).replace(/ \(after \d+ms in state .*/, '');
+  const waiting = /(\d+) records? waits?/, total = sum(details, detail => Number(waiting.exec(detail)?.[1] ?? 0));
+  const text = total === 1 ? '1 record waits' : `${count(total)} records wait`;
+  return details[0].replace(waiting, text).replace(/ \(after \d+ms in state .*/, '');
 }
 
-// The conditions that some nodes report. Equal ones become one problem, and so does the absence of one centre.
+// A condition's text. A forwarder's dead-letter topic becomes a link.
+function conditionParts(text) {
+  const found = /^(\d+ records? went to the dead-letter topic )([\w.-]+)(,.*)$/s.exec(text);
+  return found ? [found[1], link(found[2], {topic: found[2]}), found[3]] : [text];
+}
+
+// The conditions that some nodes report. Equal ones become one problem, and so does the absence of one forwarder's target.
 function reportedProblems(nodes, isWanted = () => true) {
   const found = new Map();
   for (const {id, conditions} of nodes.map(node => node?.answer).filter(Boolean)) {
@@ -116,7 +123,7 @@ function reportedProblems(nodes, isWanted = () => true) {
     }
   }
   return Array.from(found.values(), ({severity, source, isAway, ids, details}) =>
-    [severity, ...source, ...nodeLinks(ids), `: ${inZone(isAway ? awayText(details) : details[0])}`]);
+    [severity, ...source, ...nodeLinks(ids), ': ', ...conditionParts(inZone(isAway ? awayText(details) : details[0]))]);
 }
 
 // The problems, worst first. Each is its severity, followed by texts and links.
@@ -352,7 +359,7 @@ async function loadGroups(args = {}) {
     for (const [name, word, members, keepsRebalancing] of answer.groups) {
       const lag = lags.get(name), isPartial = lag?.[1] < 0, samples = lag && !isPartial ? sampleLag(name, lag[0], args.topic) : [];
       groups.set(name, {name, word, members, isQueue: answer.queues?.includes(name), mayDelete: answer.deletable?.includes(name),
-        keepsRebalancing, lag, isPartial, samples, isBehind: lag?.[0] > 0 && (!members || lag[1] >= BEHIND_S || isPartial || forwarderProblems(name).length > 0)});
+        keepsRebalancing, lag, isPartial, samples, isBehind: lag?.[0] > 0 && (!members || lag[1] >= BEHIND_S || isPartial || forwarderProblems(name, 'forwarder_dead_letters').length > 0)});
     }
   }
 
