@@ -44,7 +44,8 @@ RUN chmod 755 /usr/share/streamit/kafka-start.sh \
 USER 10001:10001
 # The build leaves out a plugin whose library is missing. The image must not lack one that it needs.
 RUN streamitd --config /etc/streamit/dev.cfg --check && streamitd --config /etc/streamit/streamit.cfg --check && streamit-mirror --version \
- && streamit plugin check /usr/lib/streamit/forwarder_kafka.so && /usr/lib/streamit/schema_registry_protobuf --version \
+ && streamit plugin check /usr/lib/streamit/forwarder_kafka.so && streamit plugin check /usr/lib/streamit/forwarder_http.so \
+ && streamit plugin check /usr/lib/streamit/serde.so && /usr/lib/streamit/schema_registry_protobuf --version \
  && /usr/lib/streamit/serde_worker --version
 VOLUME /var/lib/streamit
 EXPOSE 8080 8081 8082 8085 9090 9092 9094 29092

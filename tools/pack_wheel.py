@@ -21,10 +21,10 @@ import sbom
 
 ROOT = Path(__file__).resolve().parent.parent
 
-# Not those that use an outside service, which a test of an application does not have. A forwarder's centre can be a
-# second cluster of the test.
-PLUGINS = """auth_acl coordinator_range coordinator_sticky forwarder_kafka http_records metadata_local metadata_raft
-    metrics_prom mqtt objects_folder peer_grpc replication_isr replication_none schema_registry serde
+# Not those that use an outside service, which a test of an application does not have. A forwarder's target can be a
+# second cluster of the test, or the application.
+PLUGINS = """auth_acl coordinator_range coordinator_sticky forwarder_http forwarder_kafka http_records metadata_local
+    metadata_raft metrics_prom mqtt objects_folder peer_grpc replication_isr replication_none schema_registry serde
     storage_memory storage_mmap transport_grpc transport_http transport_kafka transport_tcp validator_json""".split()
 
 HELPERS = ("lib/streamit/schema_registry_protobuf", "lib/streamit/serde_worker")

@@ -95,6 +95,7 @@ class Live(cluster.ClusterCase):
     def setUp(self):
         super().setUp()
         forwarder = 'forwarder_kafka: { to = "127.0.0.1:1"; site = "s"; topics = "none"; };'
+        forwarder += 'forwarder_http: { url = "http://127.0.0.1:1"; topics = "none"; dead_letter_topic = "dead"; };'
         self.brokers = self.cluster(sets=certificates.Authority(self.path("ca")).sets("transport_grpc", tls="accept"))
         for node in self.nodes:
             node.config = harness.with_plugins(self.folder, forwarder, node.config)

@@ -26,6 +26,7 @@ SHOP = "/api/v1/namespaces/shop"
 PODS = [f"streamit-{n}" for n in range(5)]
 PARTITIONS = 10
 SERVICES = {"schemaRegistry": {"enabled": True}, "httpRecords": {"enabled": True}, "mqtt": {"enabled": True}}
+HOOK = {"url": "http://127.0.0.1:1/hook?a=1&b=2", "topics": "orders"}
 SECURE = {
     "tls": {"secretName": "tls"},
     "auth": {
@@ -180,8 +181,11 @@ class Rendered(ChartCase):
 
         with open(self.path("credentials"), "w", encoding="ascii") as file:
             file.write("aws_access_key_id = a\naws_secret_access_key = b\n")
+        self.assert_accepted(config.replace("/mnt/s3", self.folder))
+
+    def assert_accepted(self, config):
         with open(self.path("streamit.cfg"), "w", encoding="utf-8") as file:
-            file.write(config.replace("/mnt/s3", self.folder))
+            file.write(config)
         env = {**os.environ, "NODE_ID": "1", "PEER_HOST": "streamit-0.streamit", "CLIENT_HOST": "localhost"}
         subprocess.run([harness.DAEMON, "--config", file.name, "--check"], env=env, check=True)
 
@@ -212,6 +216,11 @@ class Rendered(ChartCase):
             ({"external": {"enabled": True}, "tls": {"secretName": "tls"}}, "external.allowAnonymous"),
             ({**SECURE, "config": {"plugins": {"auth_acl": {"anonymous": "allow"}}}}, "opens the external port"),
             ({"tieredStorage": {"enabled": True}}, "tieredStorage.endpoint"),
+            ({"httpForwarder": {"topics": "orders"}}, "needs url and topics"),
+            ({"httpForwarder": {**HOOK, "secretKeys": ["secret"]}}, "needs httpForwarder.secretName"),
+            ({"httpForwarder": {**HOOK, "secretName": "hook", "secretKeys": ["token"]}}, "secretKeys"),
+            ({"httpForwarder": {**HOOK, "secretName": "hook", "secretKeys": ["url"]}}, "also comes from the Secret"),
+            ({"httpForwarder": {**HOOK, "credentials": "shop:password"}}, "would be visible"),
         ]:
             done = self.helm("template", values=values)
             self.assertNotEqual(done.returncode, 0, values)
@@ -262,6 +271,31 @@ class Rendered(ChartCase):
 
             accepting = self.render(**enabled, tls={"secretName": "tls", "mode": "accept"})
             self.assertEqual(bool(re.search(listener + ": {[^}]*tls", str(accepting))), accepts_both)
+
+    def test_the_http_forwarder_is_one_value_with_secrets_in_files(self):
+        self.assertNotIn("forwarder", str(self.render()))
+        self.assertEqual(self.render(httpForwarder=None), self.render(), "as after --reuse-values")
+        self.assertNotIn("/mnt/forwarder", str(self.render(httpForwarder=HOOK)))
+
+        secrets = {"credentials": "shop:password", "secret": "whsec_" + "A" * 32}
+        options = {**HOOK, "batch": "lines", "batch_bytes_max": 2**20, "filter": 'total > 490 and shop = "a"'}
+        objects = self.render(
+            httpForwarder={**options, "secretName": "hook", "secretKeys": list(secrets)},
+            config={"node": {"data_dir": self.path("data")}},
+        )
+        self.assertEqual(objects["NetworkPolicy", "streamit"]["spec"]["policyTypes"], ["Ingress"])
+
+        pod = objects["StatefulSet", "streamit"]["spec"]["template"]
+        (volume,) = [row for row in pod["spec"]["volumes"] if row.get("secret", {}).get("secretName") == "hook"]
+        mounts = {row["name"]: row["mountPath"] for row in pod["spec"]["containers"][0]["volumeMounts"]}
+        for item in volume["secret"]["items"]:
+            with open(self.path(item["path"]), "w", encoding="ascii") as file:
+                file.write(secrets[item["key"]])
+
+        config = pod["metadata"]["annotations"]["streamit/config"].replace(mounts[volume["name"]], self.folder)
+        for line in f'url = "{HOOK["url"]}";', "batch_bytes_max = 1048576L;", f'secret = "file:{self.folder}/secret";':
+            self.assertIn(line, config)
+        self.assert_accepted(config)
 
     def test_the_peer_port_is_closed_to_others(self):
         rules = self.render()["NetworkPolicy", "streamit"]["spec"]["ingress"]
@@ -503,7 +537,8 @@ class Installed(ChartCase):
 
     def test_the_registry_http_mqtt_and_the_forwarder_work(self):
         self.values = {"minReadySeconds": 1, **SERVICES}
-        self.upgrade(config={"plugins": {"forwarder_kafka": shipped_plugins.forwarder()}})
+        plugins = {"forwarder_kafka": shipped_plugins.forwarder()}
+        self.upgrade(config={"plugins": plugins}, httpForwarder=shipped_plugins.http_forwarder(8086))
         _, output = self.execute(PODS[0], *shipped_plugins.command([8085, 8086, 1883]))
         self.assertIn(shipped_plugins.PASSED, output)
 

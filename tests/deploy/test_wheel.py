@@ -120,8 +120,8 @@ class Installed(WheelTest):
         self.assertEqual(post(f"{cluster.nodes[1].records_url}/topics/t", "hello")["offset"], 0)
 
     def test_the_registry_http_mqtt_and_the_forwarder_work(self):
-        kafka_port, mqtt_port = harness.reserve_port(), harness.reserve_port()
-        (node,) = self.cluster(1, options=shipped_plugins.dev_options(kafka_port, mqtt_port)).nodes
+        kafka_port, mqtt_port, records_port = (harness.reserve_port() for _ in range(3))
+        (node,) = self.cluster(1, options=shipped_plugins.dev_options(kafka_port, mqtt_port, records_port)).nodes
 
         ports = [url.rpartition(":")[2] for url in (node.schema_registry_url, node.records_url)]
         environment = {

@@ -9,7 +9,7 @@ streamit_scripts(integration cli_grammar options schema_guide LABELS integration
 streamit_scripts(integration cli_schemas console_filter console_subjects LABELS integration)
 streamit_scripts(integration cli_alter cli_shift saved_files LABELS integration)
 streamit_scripts(integration cli_completion LABELS integration release)
-streamit_scripts(integration client_recovery compaction dev localhost recovery slow_stop LABELS integration)
+streamit_scripts(integration client_recovery compaction dev forwarder_reports localhost recovery slow_stop LABELS integration)
 streamit_test(integration_console LABELS integration COMMAND test_console.py Data)
 streamit_test(integration_console_browser LABELS integration COMMAND test_console.py Page OfACluster)
 streamit_test(integration_console_schemas LABELS integration COMMAND test_console_schemas.py)

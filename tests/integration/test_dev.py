@@ -15,6 +15,7 @@ from pathlib import Path
 import grpc_client
 import guides
 import harness
+import receiver
 
 READ_ALL = ("--from", "beginning", "--until-end")
 
@@ -90,6 +91,18 @@ class Dev(harness.TestCase):
 
     def use(self, state, *arguments, **more):
         return self.cli(state["environment"]["STREAMIT_SERVER"], *arguments, env=state["environment"], **more)
+
+    def test_two_options_post_a_topic_to_a_url(self):
+        target = receiver.Receiver()
+        self.addCleanup(target.close)
+        options = [f"--set=plugins.forwarder_http.{option}" for option in (f"url={target.url}", "topics=orders")]
+        dev, state = self.start(*options)
+
+        self.use(state, "topic", "create", "orders")
+        self.use(state, "produce", "orders", data=b'{"total":495}\n')
+        self.assertEqual(target.wait_values(1), [{"total": 495}])
+        dev.send_signal(signal.SIGINT)
+        self.finish(dev)
 
     def test_the_printed_instructions_work(self):
         port = harness.reserve_port()

@@ -1,4 +1,4 @@
-"""Shows that an installation has a working schema registry, records over HTTP, MQTT and forwarder.
+"""Shows that an installation has a working schema registry, records over HTTP, MQTT, forwarders and decoding.
 
 Start a node that has them, and run `command()` on the same machine. The node forwards to itself.
 """
@@ -18,13 +18,19 @@ def forwarder(kafka_port=9092):
     return {"to": f"127.0.0.1:{kafka_port}", "site": "here", "topics": "sensors", "target": "forwarded"}
 
 
-def dev_options(kafka_port=9092, mqtt_port=MQTT_PORT):
+def http_forwarder(records_port=RECORDS_PORT):
+    return {"url": f"http://127.0.0.1:{records_port}/topics/posted", "topics": "totals"}
+
+
+def dev_options(kafka_port=9092, mqtt_port=MQTT_PORT, records_port=RECORDS_PORT):
     """What `streamit dev` needs besides its defaults."""
     return {
         "plugins.transport_kafka.port": kafka_port,
         "plugins.transport_tcp.protocol": "mqtt",
         "plugins.transport_tcp.port": mqtt_port,
         **{f"plugins.forwarder_kafka.{key}": value for key, value in forwarder(kafka_port).items()},
+        "plugins.transport_http.port": records_port,
+        **{f"plugins.forwarder_http.{key}": value for key, value in http_forwarder(records_port).items()},
     }
 
 
@@ -33,11 +39,12 @@ def sed(has_registry=False):
     instances = [
         f'http_records: {{ }}; transport_http: {{ handler = "http_records"; port = {RECORDS_PORT}; }};',
         f'mqtt: {{ }}; transport_tcp: {{ protocol = "mqtt"; port = {MQTT_PORT}; }};',
-        "forwarder_kafka: { " + "".join(f'{key} = "{value}"; ' for key, value in forwarder().items()) + "};",
     ]
+    for name, options in ("forwarder_kafka", forwarder()), ("forwarder_http", http_forwarder()):
+        instances.append(name + ": { " + "".join(f'{key} = "{value}"; ' for key, value in options.items()) + "};")
     if not has_registry:
         instances.append(registry_case.instances(listener=f"port = {REGISTRY_PORT};"))
-    return shlex.join(["sed", "-e", "s/^plugins: {/& " + " ".join(instances) + "/"])
+    return shlex.join(["sed", "-e", "s|^plugins: {|& " + " ".join(instances) + "|"])
 
 
 def command(ports=(REGISTRY_PORT, RECORDS_PORT, MQTT_PORT)):

@@ -8,6 +8,7 @@ import unittest
 import browser
 import forwarder_case
 import harness
+import receiver
 from console_actions import BrowserCase, Keyboard
 from console_case import ConsoleRequests, InBrowser, produce, rows
 from grpc_client import Client, pb
@@ -286,6 +287,31 @@ class Pages(InBrowser, forwarder_case.ForwarderCase):
         page.wait(f"$('state').innerText === 'healthy' && {rows('#groups')}[0][3] === '0'")
         self.go(page, events=1)
         page.wait("/The centre responds again[^]*is away since/.test($('events').innerText)")
+        self.assertEqual(page.complaints(), [])
+
+    def test_dead_letters_and_a_receiver_that_is_away(self):
+        target = receiver.Receiver(lambda request: (400, {}, b"<img src=x>"))
+        self.addCleanup(target.close)
+        config = harness.with_plugins(self.folder, receiver.plugin(target.url, dead_letter_topic="dead"))
+        node = self.node(config=config).start()
+        for topic in "orders", "dead":
+            self.cli(node, "topic", "create", topic, "--partitions", 1)
+        self.cli(node, "produce", "orders", data=b"1\n")
+
+        page = self.page(node, "groups")
+        page.wait("$('problems').innerText.includes('Node 1: 1 record went to the dead-letter topic dead,')")
+        links = page.run("[...$('problems').querySelectorAll('a, img')].map(e => e.innerText)")
+        self.assertEqual(links[-3:], ["forwarder_http", "Node 1", "dead"])
+
+        target.close()
+        self.cli(node, "produce", "orders", data=b"2\n")
+        page.wait(
+            r"/forwarder_http on Node 1: the receiver \S+ is away.* 1 record waits/.test($('problems').innerText)"
+        )
+        self.assertRegex(page.run("awayText(['and 1 record waits.', 'and 5 records wait.'])"), "^and 6 records wait")
+
+        self.tab_to(page, "forwarder_http")
+        page.wait("/is away/.test($('stuck')?.innerText) && /dead-letter topic/.test($('stuck').innerText)")
         self.assertEqual(page.complaints(), [])
 
 

@@ -60,6 +60,7 @@ class Systems(unittest.TestCase):
             "objects_s3",
             "auth_oidc",
             "validator_schema_id",
+            "forwarder_http",
             "forwarder_kafka",
             "streamit-registry",
             "metrics_prom",

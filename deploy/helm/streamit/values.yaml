@@ -78,6 +78,10 @@ httpRecords:
 mqtt:
   enabled: false
 
+# Post records to a URL, with any option of forwarder_http: { url: "https://example.com/hook", topics: orders }
+# Secret options come from the Secret `secretName`. `secretKeys` lists them, and its default is [ secret ].
+httpForwarder: {}
+
 # An S3 bucket for tiered topics. Further options go into config.plugins.objects_s3.
 tieredStorage:
   enabled: false

@@ -1,5 +1,5 @@
 #!/bin/bash
-# Uses the schema registry, records over HTTP, MQTT and the forwarder of a node on this machine.
+# Uses the schema registry, records over HTTP, MQTT and the forwarders of a node on this machine.
 # tests/lib/shipped_plugins.py configures that node.
 #
 #   plugins.sh REGISTRY_PORT RECORDS_PORT MQTT_PORT
@@ -42,7 +42,7 @@ expect()
     done
 }
 
-for topic in greetings sensors forwarded; do
+for topic in greetings sensors forwarded totals posted; do
     expect $topic streamit topic create $topic --partitions 1 --if-not-exists
 done
 
@@ -59,4 +59,11 @@ expect hello http "$records" GET /topics/greetings/partitions/0/records
 
 expect '20 02 00 00 40 02 00 01' publish
 expect '"key":"hall","value":"21.5"' http "$records" GET /topics/forwarded/partitions/0/records
+
+# The node needs serde.so and serde_worker to post a record with a schema as JSON.
+expect '"id":4' http "$registry" POST /subjects/totals-value/versions \
+    '{"schema": "{\"type\":\"record\",\"name\":\"T\",\"fields\":[{\"name\":\"total\",\"type\":\"int\"}]}"}'
+streamit produce totals <<< '{"total": 495}'
+expect '"value_schema_id":4' streamit consume totals --from beginning --until-end --format json
+expect '{"total":495}' streamit consume posted --from beginning --until-end
 echo "the plugins work"

@@ -70,6 +70,10 @@ plugins:
   mqtt: {}
   mqtt_tcp: {{ merge (dict "file" "transport_tcp.so" "protocol" "mqtt" "port" 1883) $tls | toJson }}
   {{- end }}
+  {{- with .Values.httpForwarder }}
+  {{- $secrets := include "streamit.forwarderSecrets" $ | fromYaml }}
+  forwarder_http: {{ merge (omit . "secretName" "secretKeys") $secrets | toJson }}
+  {{- end }}
   {{- if .Values.auth.secretName }}
   auth_acl:
     superusers: [ {{ .Values.auth.superuser | quote }} ]

@@ -73,6 +73,15 @@ mqtt: 1883
 {{- end }}
 {{- end }}
 
+{{/* The options of forwarder_http that come from its Secret, as YAML: each with its file. */}}
+{{- define "streamit.forwarderSecrets" }}
+{{- if (.Values.httpForwarder).secretName }}
+{{- range .Values.httpForwarder.secretKeys | default (list "secret") }}
+{{ . }}: file:/mnt/forwarder/{{ . }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{/* What all pods have in common. */}}
 {{- define "streamit.pod" -}}
 automountServiceAccountToken: false

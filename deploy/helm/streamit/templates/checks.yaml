@@ -26,6 +26,28 @@
 {{- end }}
 {{- end }}
 
+{{- with $forwarder := .Values.httpForwarder }}
+{{- $secrets := include "streamit.forwarderSecrets" $ | fromYaml }}
+{{- if and .secretKeys (not .secretName) }}
+{{- fail "httpForwarder.secretKeys needs httpForwarder.secretName, a Secret with these keys" }}
+{{- end }}
+{{- if not (and .topics (or .url $secrets.url)) }}
+{{- fail "httpForwarder needs url and topics" }}
+{{- end }}
+{{- range $key, $_ := $secrets }}
+{{- if hasKey $forwarder $key }}
+{{- fail (printf "httpForwarder.%s also comes from the Secret: remove it, or change httpForwarder.secretKeys" $key) }}
+{{- end }}
+{{- end }}
+
+{{- /* The configuration is an annotation, which everybody who can list pods can read. */}}
+{{- range $key, $value := pick . "credentials" "headers" "secret" }}
+{{- if not (regexMatch "^(file|env):" (toString $value)) }}
+{{- fail (printf "httpForwarder.%s would be visible in each pod: use httpForwarder.secretName and secretKeys" $key) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{- $config := .Values.config | default dict }}
 
 {{- /* This looks at the final configuration, because `config` can add a login or weaken it. */}}

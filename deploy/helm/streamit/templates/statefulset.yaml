@@ -1,6 +1,7 @@
 {{- $name := include "streamit.fullname" . }}
 {{- $scheme := empty (include "streamit.https" .) | ternary "HTTP" "HTTPS" }}
 {{- $s3Secret := and .Values.tieredStorage.enabled .Values.tieredStorage.secretName }}
+{{- $forwarderSecrets := include "streamit.forwarderSecrets" . | fromYaml }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -140,6 +141,9 @@ spec:
             {{- if $s3Secret }}
             - { name: s3, mountPath: /mnt/s3 }
             {{- end }}
+            {{- if $forwarderSecrets }}
+            - { name: forwarder, mountPath: /mnt/forwarder }
+            {{- end }}
             {{- with .Values.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
         - name: config
@@ -165,6 +169,16 @@ spec:
         {{- end }}
         {{- with $s3Secret }}
         - { name: s3, secret: { secretName: {{ quote . }}, defaultMode: 0440 } }
+        {{- end }}
+        {{- if $forwarderSecrets }}
+        - name: forwarder
+          secret:
+            secretName: {{ quote .Values.httpForwarder.secretName }}
+            defaultMode: 0440
+            items:
+              {{- range $key, $_ := $forwarderSecrets }}
+              - { key: {{ $key }}, path: {{ $key }} }
+              {{- end }}
         {{- end }}
         {{- with .Values.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
   # Volumes outlive their pods. With `whenScaled: Delete`, scaling to 0 would delete all records.
