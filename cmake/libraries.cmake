@@ -129,6 +129,9 @@ streamit_find(RDKAFKA rdkafka>=2.0.2)
 streamit_optional(forwarder_kafka "A site cannot forward its topics to a central cluster.")
 
 streamit_find(CURL libcurl>=7.88)
+streamit_optional(forwarder_http "A node cannot post its records to a URL.")
+
+streamit_find(CURL libcurl>=7.88)
 streamit_optional(streamit-registry "The command line cannot decode records with a schema registry.")
 
 # Version 22 of libprotobuf changed the API. Debian has the header of its parser in another package.

@@ -1,0 +1,53 @@
+/* response.c -- see response.h. */
+#include "response.h"
+
+#include <curl/curl.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+enum hook_verdict hook_verdict_of(long status)
+{
+    switch (status) {
+    case 408: /* Request Timeout */
+    case 425: /* Too Early */
+    case 429: /* Too Many Requests */
+        return HOOK_FAILED;
+    case 401: /* Unauthorized */
+    case 403: /* Forbidden */
+    case 404: /* Not Found */
+    case 405: /* Method Not Allowed */
+    case 407: /* Proxy Authentication Required */
+    case 410: /* Gone */
+    case 414: /* URI Too Long */
+    case 421: /* Misdirected Request */
+    case 426: /* Upgrade Required */
+        return HOOK_MISDIRECTED;
+    default:
+        break;
+    }
+
+    switch (status / 100) {
+    case 2:
+        return HOOK_DELIVERED;
+    case 3:
+        return HOOK_MISDIRECTED;
+    case 4:
+        return HOOK_REFUSED;
+    default:
+        return HOOK_FAILED;
+    }
+}
+
+uint32_t hook_retry_after_s(const char *text, const char *date, int64_t now_s)
+{
+    if (text[strspn(text, "0123456789")] == '\0') {
+        unsigned long long seconds = strtoull(text, NULL, 10); /* an overflow gives the maximum */
+        return (uint32_t)MIN(seconds, HOOK_RETRY_AFTER_S_MAX);
+    }
+
+    int64_t until_s = curl_getdate(text, NULL);
+    int64_t sent_s = date == NULL ? -1 : curl_getdate(date, NULL);
+    int64_t from_s = sent_s >= 0 ? sent_s : MAX(now_s, 0);
+    return until_s <= from_s ? 0 : (uint32_t)MIN(until_s - from_s, HOOK_RETRY_AFTER_S_MAX);
+}

@@ -1,0 +1,319 @@
+/* sender.c -- the thread that signs and sends requests, with libcurl's multi interface.
+ *
+ * It sends the next request of a slot as soon as the last one is delivered, without a trip to the
+ * strand. It gives the slot back after the last request, the first failure, or one second. So other
+ * partitions get their turns, and one that moves to another node has nothing in flight by then.
+ */
+#include <inttypes.h>
+#include <limits.h>
+
+#include "forwarder.h"
+
+enum { CA_CACHE_S = 60, DOUBLINGS_MAX = 16 };
+
+#define TURN_US            HOOK_SECOND_US
+#define SET(option, value) (curl_easy_setopt(curl, CURLOPT_##option, value) == CURLE_OK)
+
+struct hook_transfer {
+    CURL *curl;
+    bool is_running;
+    uint64_t end_us; /* of the turn */
+    /* libcurl only reads this list, so its lines can stay in the parcel. */
+    struct curl_slist lines[HOOK_LINES_MAX + 2];
+    char timestamp[48], signature[HOOK_SIGNATURE_SIZE];
+    char error[CURL_ERROR_SIZE];
+};
+
+/* ---- one request ---------------------------------------------------------------------------- */
+
+static size_t on_header(char *data, size_t one, size_t len, void *arg)
+{
+    struct hook_response *response = arg;
+    (void)data, (void)one;
+
+    response->head_len += len;
+    return response->head_len > HOOK_RESPONSE_BYTES_MAX ? 0 : len;
+}
+
+static size_t on_body(char *data, size_t one, size_t len, void *arg)
+{
+    struct hook_response *response = arg;
+    (void)one;
+
+    if (response->body_len < HOOK_EXCERPT_LEN) {
+        memcpy(response->excerpt + response->body_len, data,
+               MIN(len, HOOK_EXCERPT_LEN - response->body_len));
+    }
+    response->body_len += len;
+    return response->body_len > HOOK_RESPONSE_BYTES_MAX ? 0 : len;
+}
+
+/* libcurl follows no redirect by default. The empty proxy overrides that of the environment, and
+ * QUICK_EXIT lets a request end without waiting for a name server. */
+static bool options_set(struct hook_slot *slot, CURL *curl)
+{
+    const struct hook_conf *conf = slot->fwd->conf;
+
+    /* Unless CAPATH is cleared, the CAs of the system are trusted too. */
+    if (conf->ca_file != NULL && !(SET(CAINFO, conf->ca_file) && SET(CAPATH, NULL))) {
+        return false;
+    }
+    return SET(URL, conf->url) && SET(PROXY, "") && SET(NOSIGNAL, 1L) && SET(QUICK_EXIT, 1L) &&
+           SET(HTTP_VERSION, (long)CURL_HTTP_VERSION_1_1) && SET(USERAGENT, "StreamIt") &&
+           SET(SSLVERSION, (long)CURL_SSLVERSION_TLSv1_2) &&
+           SET(CA_CACHE_TIMEOUT, (long)CA_CACHE_S) && SET(TCP_KEEPALIVE, 1L) &&
+           SET(HEADERFUNCTION, on_header) && SET(HEADERDATA, &slot->response) &&
+           SET(WRITEFUNCTION, on_body) && SET(WRITEDATA, &slot->response) &&
+           SET(ERRORBUFFER, slot->transfer->error) && SET(PRIVATE, slot);
+}
+
+/* A large body may need longer on a narrow link. So each timeout doubles the time, until it
+ * suffices for 1,000 bytes a second. */
+static long timeout_ms_of(const struct hook_slot *slot, const struct hook_request *request)
+{
+    uint64_t timeout_ms = (uint64_t)slot->fwd->conf->timeout_ms;
+    uint64_t doubled_ms = timeout_ms << slot->doublings;
+    return (long)MIN(doubled_ms, timeout_ms + request->body_len);
+}
+
+static void timeout_adapt(struct hook_slot *slot, CURLcode code)
+{
+    curl_off_t took_us = 0;
+
+    if (code == CURLE_OPERATION_TIMEDOUT) {
+        slot->doublings = MIN(slot->doublings + 1, DOUBLINGS_MAX);
+    } else if (code == CURLE_OK && slot->doublings > 0) {
+        (void)curl_easy_getinfo(slot->transfer->curl, CURLINFO_TOTAL_TIME_T, &took_us);
+        slot->doublings = took_us / 1000 < slot->fwd->conf->timeout_ms ? 0 : slot->doublings;
+    }
+}
+
+/* Link the header lines of a request. @return false if it cannot be signed */
+static bool lines_link(struct hook_slot *slot, const struct hook_request *request, char *body)
+{
+    const struct hook_target *target = &slot->fwd->target;
+    struct hook_transfer *transfer = slot->transfer;
+    struct curl_slist *node = transfer->lines;
+    char *line = body + request->body_len;
+    const char *id = line + strlen(HOOK_ID_HEADER);
+
+    for (uint32_t i = 0; i < request->line_count; i++, node++, line += strlen(line) + 1) {
+        *node = (struct curl_slist){line, node + 1};
+    }
+    if (target->key_count == 0) {
+        node[-1].next = target->headers;
+        return true;
+    }
+
+    int64_t now_s = sti_now_ms(slot->fwd->sink.host) / 1000;
+    (void)snprintf(transfer->timestamp, sizeof transfer->timestamp, "webhook-timestamp: %" PRId64,
+                   now_s);
+    node[0] = (struct curl_slist){transfer->timestamp, node + 1};
+    node[1] = (struct curl_slist){transfer->signature, target->headers};
+    return hook_target_sign(target, id, now_s, body, request->body_len, transfer->signature);
+}
+
+/* @return false if memory has run out */
+static bool request_begin(struct hook_slot *slot, const struct hook_request *request)
+{
+    struct hook_transfer *transfer = slot->transfer;
+    char *body = slot->parcel.text.data + request->body_pos;
+    CURL *curl = transfer->curl;
+
+    slot->response.head_len = slot->response.body_len = 0;
+    transfer->is_running = lines_link(slot, request, body) && SET(HTTPHEADER, transfer->lines) &&
+                           SET(POSTFIELDSIZE_LARGE, (curl_off_t)request->body_len) &&
+                           SET(POSTFIELDS, body) && SET(TIMEOUT_MS, timeout_ms_of(slot, request)) &&
+                           curl_multi_add_handle(slot->fwd->multi, curl) == CURLM_OK;
+    return transfer->is_running;
+}
+
+static void request_end(struct hook_slot *slot)
+{
+    (void)curl_multi_remove_handle(slot->fwd->multi, slot->transfer->curl);
+    slot->transfer->is_running = false;
+}
+
+static void retry_after_obey(struct hook_slot *slot)
+{
+    struct hook_forwarder *fwd = slot->fwd;
+    struct curl_header *header;
+    char date[64] = "";
+
+    /* The second call overwrites the result of the first. */
+    if (curl_easy_header(slot->transfer->curl, "Date", 0, CURLH_HEADER, -1, &header) == CURLHE_OK) {
+        (void)snprintf(date, sizeof date, "%s", header->value);
+    }
+    if (curl_easy_header(slot->transfer->curl, "Retry-After", 0, CURLH_HEADER, -1, &header) !=
+        CURLHE_OK) {
+        return;
+    }
+
+    uint32_t wait_s = hook_retry_after_s(header->value, date, sti_now_ms(fwd->sink.host) / 1000);
+    uint64_t quiet_us = sti_now_us(fwd->sink.host) + wait_s * HOOK_SECOND_US;
+    slot->response.retry_after_s = wait_s;
+    fwd->quiet_us = MAX(fwd->quiet_us, quiet_us);
+}
+
+static void response_judge(struct hook_slot *slot, CURLcode code)
+{
+    struct hook_response *response = &slot->response;
+    const char *error = slot->transfer->error;
+    long status = 0;
+
+    /* The status also counts if we have cut the body off, but not if the response is incomplete. */
+    if (code == CURLE_OK || response->body_len > HOOK_RESPONSE_BYTES_MAX) {
+        (void)curl_easy_getinfo(slot->transfer->curl, CURLINFO_RESPONSE_CODE, &status);
+    }
+    response->verdict = hook_verdict_of(status);
+    timeout_adapt(slot, code);
+    if (response->verdict == HOOK_DELIVERED) {
+        return;
+    }
+
+    if (status != 0) {
+        (void)snprintf(response->reason, sizeof response->reason, "HTTP status %ld", status);
+    } else if (response->head_len > HOOK_RESPONSE_BYTES_MAX) {
+        (void)snprintf(response->reason, sizeof response->reason,
+                       "the headers of the response exceed 64 KiB");
+    } else {
+        error = error[0] != '\0' ? error : curl_easy_strerror(code);
+        hook_target_quote(&slot->fwd->target, error, strnlen(error, sizeof response->reason - 1),
+                          response->reason);
+    }
+
+    if (status != 0 && response->verdict != HOOK_REFUSED) {
+        retry_after_obey(slot);
+    }
+}
+
+/* ---- turns ---------------------------------------------------------------------------------- */
+
+static void turn_end(struct hook_slot *slot)
+{
+    slot->stage = HOOK_SENT;
+    sti_sink_wake(slot->fwd);
+}
+
+static void turn_continue(struct hook_slot *slot, uint64_t now_us)
+{
+    uint32_t index = slot->delivered_count;
+
+    if (index == hook_parcel_count(&slot->parcel) || slot->is_halted ||
+        now_us >= slot->transfer->end_us || now_us < slot->fwd->quiet_us) {
+        turn_end(slot);
+    } else if (!request_begin(slot, hook_parcel_at(&slot->parcel, index))) {
+        slot->transfer->error[0] = '\0';
+        response_judge(slot, CURLE_OUT_OF_MEMORY);
+        turn_end(slot);
+    }
+}
+
+/* Begin the turns that the strand has handed over, and end those that it has aborted. */
+static void slots_visit(struct hook_forwarder *fwd)
+{
+    for (struct hook_slot *slot = fwd->slots; slot < fwd->slots + fwd->slot_count; slot++) {
+        if (slot->stage != HOOK_SENDING) {
+            continue;
+        }
+
+        if (!slot->transfer->is_running) {
+            uint64_t now_us = sti_now_us(fwd->sink.host);
+            slot->transfer->end_us = now_us + TURN_US;
+            turn_continue(slot, now_us);
+        } else if (slot->is_aborted) {
+            request_end(slot);
+            turn_end(slot);
+        }
+    }
+}
+
+/* @return true if a request has ended */
+static bool results_take(struct hook_forwarder *fwd)
+{
+    const CURLMsg *message;
+    bool has_result = false;
+    int left;
+
+    while ((message = curl_multi_info_read(fwd->multi, &left)) != NULL) {
+        char *pointer = NULL;
+        (void)curl_easy_getinfo(message->easy_handle, CURLINFO_PRIVATE, &pointer);
+        struct hook_slot *slot = (void *)pointer;
+
+        has_result = true;
+        response_judge(slot, message->data.result);
+        request_end(slot);
+        if (slot->response.verdict != HOOK_DELIVERED) {
+            turn_end(slot);
+            continue;
+        }
+
+        slot->delivered_count++;
+        turn_continue(slot, sti_now_us(fwd->sink.host));
+    }
+    return has_result;
+}
+
+static void *sender_main(void *arg)
+{
+    struct hook_forwarder *fwd = arg;
+    int running;
+
+    (void)pthread_setname_np(pthread_self(), "forwarder_http");
+    while (!fwd->is_stopping) {
+        slots_visit(fwd);
+        (void)curl_multi_perform(fwd->multi, &running);
+        if (!results_take(fwd)) {
+            (void)curl_multi_poll(fwd->multi, NULL, 0, INT_MAX, NULL);
+        }
+    }
+    return NULL;
+}
+
+/* ---- lifecycle ------------------------------------------------------------------------------ */
+
+void hook_sender_wake(struct hook_forwarder *fwd)
+{
+    (void)curl_multi_wakeup(fwd->multi);
+}
+
+static void handles_free(struct hook_forwarder *fwd)
+{
+    for (size_t i = 0; i < fwd->slot_count; i++) {
+        curl_easy_cleanup(fwd->slots[i].transfer->curl); /* this also ends its request */
+        free(fwd->slots[i].transfer);
+    }
+    (void)curl_multi_cleanup(fwd->multi);
+}
+
+int hook_sender_start(struct hook_forwarder *fwd, struct sti_err *err)
+{
+    fwd->multi = sti_xcheck(curl_multi_init());
+    bool is_set =
+        curl_multi_setopt(fwd->multi, CURLMOPT_MAXCONNECTS, (long)fwd->slot_count) == CURLM_OK;
+
+    for (struct hook_slot *slot = fwd->slots; slot < fwd->slots + fwd->slot_count; slot++) {
+        slot->transfer = sti_xcalloc(1, sizeof *slot->transfer);
+        slot->transfer->curl = sti_xcheck(curl_easy_init());
+        is_set &= options_set(slot, slot->transfer->curl);
+    }
+    if (!is_set) {
+        handles_free(fwd);
+        return sti_err_set(err, STI_E_UNSUPPORTED, "libcurl lacks an option that is needed");
+    }
+
+    int error = pthread_create(&fwd->sender, NULL, sender_main, fwd);
+    if (error != 0) {
+        handles_free(fwd);
+        return sti_err_set(err, STI_E_NO_MEMORY, "cannot start a thread: %s", strerror(error));
+    }
+    return STI_OK;
+}
+
+void hook_sender_stop(struct hook_forwarder *fwd)
+{
+    fwd->is_stopping = true;
+    hook_sender_wake(fwd);
+    (void)pthread_join(fwd->sender, NULL);
+    handles_free(fwd);
+}
