@@ -5,6 +5,7 @@
 
 #define BATCH_WAIT_MS    100
 #define DEAD_LETTERS_MAX 5
+#define TOPIC_CHARACTERS "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-"
 #define TEXT_OF(number)  QUOTE(number)
 #define QUOTE(text)      #text
 
@@ -64,6 +65,10 @@ static int conf_check(const struct hook_conf *conf, struct sti_err *err)
     if (dead == NULL && conf->dead_letters_max != DEAD_LETTERS_MAX) {
         return sti_err_set(err, STI_E_CONFIG,
                            "dead_letters_max: it needs the option dead_letter_topic");
+    }
+    if (dead != NULL && dead[strspn(dead, TOPIC_CHARACTERS)] != '\0') {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "dead_letter_topic: it may have only letters, digits, '.', '_' and '-'");
     }
     if (dead != NULL && strcmp(dead, conf->topics) == 0) {
         return sti_err_set(err, STI_E_CONFIG,

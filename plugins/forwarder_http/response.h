@@ -27,6 +27,7 @@ struct hook_response {
 
     /* The start of the body. It may quote records and secrets. */
     char excerpt[HOOK_EXCERPT_LEN];
+    bool has_head;
     size_t head_len, body_len; /* received so far */
 };
 

@@ -29,8 +29,10 @@ struct hook_transfer {
 static size_t on_header(char *data, size_t one, size_t len, void *arg)
 {
     struct hook_response *response = arg;
-    (void)data, (void)one;
+    (void)one;
 
+    /* libcurl also accepts a response that breaks off before the empty line. */
+    response->has_head = len <= 2 && (data[0] == '\r' || data[0] == '\n');
     response->head_len += len;
     return response->head_len > HOOK_RESPONSE_BYTES_MAX ? 0 : len;
 }
@@ -162,6 +164,9 @@ static void response_judge(struct hook_slot *slot, CURLcode code)
     long status = 0;
 
     /* The status also counts if we have cut the body off, but not if the response is incomplete. */
+    if (code == CURLE_OK && !response->has_head && response->body_len == 0) {
+        code = CURLE_PARTIAL_FILE;
+    }
     if (code == CURLE_OK || response->body_len > HOOK_RESPONSE_BYTES_MAX) {
         (void)curl_easy_getinfo(slot->transfer->curl, CURLINFO_RESPONSE_CODE, &status);
     }

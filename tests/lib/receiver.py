@@ -25,7 +25,7 @@ DROP = "drop"  # the connection is closed without a response
 def plugin(url, topics="orders", name="forwarder_http", **options):
     """The instance in a configuration file."""
     options = {
-        **({} if name == "forwarder_http" else {"plugin": "forwarder_http"}),
+        **({} if name == "forwarder_http" else {"file": "forwarder_http.so"}),
         "url": url,
         "topics": topics,
         **options,
