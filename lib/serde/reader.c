@@ -161,6 +161,20 @@ const struct serde_part *serde_reader_part(struct serde_reader *reader,
     return part;
 }
 
+static const struct sti_err *outage_of(const struct serde_part *part)
+{
+    int code = part->is_loaded ? part->err.code : STI_OK;
+    bool is_final = code == STI_OK || code == STI_E_INVALID_ARGUMENT || code == STI_E_NOT_FOUND ||
+                    code == STI_E_UNSUPPORTED;
+    return is_final ? NULL : &part->err;
+}
+
+const struct sti_err *serde_reader_outage(const struct serde_reader *reader)
+{
+    const struct sti_err *of_key = outage_of(&reader->parts[SUBJECT_KEY]);
+    return of_key != NULL ? of_key : outage_of(&reader->parts[SUBJECT_VALUE]);
+}
+
 /* ---- filtering ------------------------------------------------------------------------------- */
 
 static void part_load(void *reader, enum expression_subject subject, struct expression_part *out)
@@ -187,10 +201,7 @@ static struct serde_miss miss_of(const struct serde_reader *reader, enum express
         return (struct serde_miss){0};
     }
     if (part->err.code != STI_OK) {
-        int code = part->err.code;
-        bool is_final =
-            code == STI_E_INVALID_ARGUMENT || code == STI_E_NOT_FOUND || code == STI_E_UNSUPPORTED;
-        return (struct serde_miss){name, part->err.msg, true, true, is_final ? NULL : &part->err};
+        return (struct serde_miss){name, part->err.msg, true, true, outage_of(part)};
     }
 
     /* A binary key, such as an integer, often only looks as if it had an id. */

@@ -176,6 +176,9 @@ void serde_reader_start(struct serde_reader *reader, const struct sti_record *re
 /* Get the key or the value of that record. The result is valid until the next record. */
 const struct serde_part *serde_reader_part(struct serde_reader *reader,
                                            enum expression_subject which);
+/* Return why a schema of that record could not be fetched, if it may exist; otherwise NULL. Only
+ * the parts that were used count. */
+const struct sti_err *serde_reader_outage(const struct serde_reader *reader);
 /* Show a part of that record as bytes with this error, and do not try to decode it. */
 void serde_reader_refuse(struct serde_reader *reader, enum expression_subject which,
                          const struct sti_err *err);

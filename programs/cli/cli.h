@@ -441,8 +441,10 @@ struct cli_format;   /* a parsed --format */
 
 /* Parse "value", "json", or a pattern with %t %p %o %k %v %h %h{NAME} %d %T %% and escapes.
  * Returns NULL after printing a usage error.
- * @param delimiter  written after each record, with escapes; NULL: a newline */
-struct cli_format *cli_format_parse(const struct cli *cli, const char *text, const char *delimiter);
+ * @param delimiter  written after each record, with escapes; NULL: a newline
+ * @param terminal   the records go to a terminal, so control characters are escaped */
+struct cli_format *cli_format_parse(const struct cli *cli, const char *text, const char *delimiter,
+                                    bool terminal);
 /* Free a format. NULL is allowed. */
 void cli_format_free(struct cli_format *format);
 

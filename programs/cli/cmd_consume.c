@@ -17,6 +17,10 @@
  * With --group, each reader is a group member. It commits every second, when a partition is
  * revoked, and at the end, always after writing the records. --until-end then waits until the group
  * has committed the end offsets.
+ *
+ * With --exec, the buffer is a batch, and nothing is written before a commit is due or the batch is
+ * full. The reader then runs the command, and commits if that succeeds. Otherwise the consumer's
+ * positions are ahead of what was taken, so the reader never commits again.
  */
 #include <errno.h>
 #include <pthread.h>
@@ -27,6 +31,7 @@
 
 #include "cli.h"
 #include "decoder.h"
+#include "exec.h"
 #include "filter.h"
 #include "lib/base/buffer.h"
 #include "lib/base/xalloc.h"
@@ -49,13 +54,28 @@ enum {
     OPT_ISOLATION,
     OPT_KEY_AS,
     OPT_VALUE_AS,
+    OPT_EXEC,
+    OPT_EXEC_TIMEOUT,
+    OPT_BATCH_BYTES,
+    OPT_BATCH_RECORDS,
     FLUSH_BYTES = 1 << 18,
+    BATCH_BYTES_DEFAULT = 1 << 20,
+    BATCH_BYTES_MAX = 1 << 30,
+    EXEC_TIMEOUT_MS_DEFAULT = 300000,
+    EXEC_TIMEOUT_MS_MAX = 7 * 24 * 3600 * 1000,
     POLL_MS = 200,
     REFRESH_MS = 2000,
     PARTITION_KEY_SIZE = 272, /* TOPIC/PARTITION */
     OFFLINE_CHECK_US = 1000000,
     COMMIT_US = 1000000,
     WARNING_US = 1000000 /* a reader warns at most this often, however many partitions fail */
+};
+
+/* --exec and its options. */
+struct exec_options {
+    const char *command; /* NULL: records go to standard output */
+    int64_t timeout_ms, batch_bytes, batch_records;
+    bool has_limits; /* one of these three was given */
 };
 
 struct consume {
@@ -67,6 +87,7 @@ struct consume {
     bool has_from;       /* --from was given */
     int64_t began_ms;    /* wall clock */
     bool quiet;
+    struct exec_options exec;
     struct cli_filter *filter;
     struct cli_format *format;
     struct cli_decoder decoder;
@@ -78,6 +99,7 @@ struct consume {
     struct histogram latency_us;
     int status;
     bool pipe_closed;
+    bool exec_failed; /* no further command starts */
     bool noted_early; /* a record before the time of --from was printed */
     bool caught_up;   /* the group has read up to `ends` */
     struct sti_err err;
@@ -94,12 +116,22 @@ struct assignment {
     int32_t next_added, step;
 };
 
+/* With --exec: the records in a reader's buffer. */
+struct batch {
+    uint64_t records, bytes; /* as the summary counts them */
+    bool is_full;
+    struct sti_assigned first; /* its first record */
+    struct sti_assigned *ends; /* what to commit after it, for each of its partitions */
+    size_t end_count;
+};
+
 struct reader {
     struct consume *all;
     pthread_t thread;
     struct sti_consumer *consumer;
     struct serde_reader shown; /* the record that is being filtered or printed */
     struct buffer out;
+    struct batch batch;
     struct assignment *assignments; /* none in a group */
     size_t assignment_count;
     size_t left, offline_count; /* the assignments that are not finished, and the offline ones */
@@ -110,6 +142,7 @@ struct reader {
     uint64_t warned_us;
     bool connected; /* a server has responded, so its address is right */
     bool ending;    /* there will be no retry */
+    bool is_ahead;  /* its positions are past records that nobody has taken: it must not commit */
 };
 
 static bool stopping(struct consume *c)
@@ -121,13 +154,13 @@ static bool stopping(struct consume *c)
     return stop || cli_interrupted;
 }
 
-/* Write what a reader has formatted. */
+/* Write what a reader has formatted. A batch for --exec waits for the next commit instead. */
 static void output(struct reader *r)
 {
     struct consume *c = r->all;
     size_t pos = 0;
 
-    if (r->out.len == 0) {
+    if (r->out.len == 0 || c->exec.command != NULL) {
         return;
     }
 
@@ -181,7 +214,8 @@ static void note_early(struct consume *c, const struct sti_record *record)
     }
 }
 
-static void tally(struct consume *c, const struct sti_record *records, size_t count)
+/* Count records for the summary, and return their bytes. */
+static uint64_t tally(struct consume *c, const struct sti_record *records, size_t count)
 {
     uint64_t now = cli_now_us(), bytes = 0;
     int64_t real_ms = (int64_t)(cli_real_us() / 1000u);
@@ -198,6 +232,7 @@ static void tally(struct consume *c, const struct sti_record *records, size_t co
     c->bytes += bytes;
     c->last_us = now;
     pthread_mutex_unlock(&c->mu);
+    return bytes;
 }
 
 static void assignment_finish(struct reader *r, struct assignment *assignment)
@@ -293,21 +328,77 @@ static void warn_or_fail(struct reader *r, const char *topic, int32_t partition,
     }
 }
 
-/* Write the buffer, then commit. It is not an error if another member now owns a partition, or if
- * its topic was deleted. */
-static void commit(struct reader *r)
+/* Empty the batch. Unless the command has taken them, its records do not count. */
+static void batch_clear(struct reader *r, bool is_taken)
+{
+    struct consume *c = r->all;
+
+    pthread_mutex_lock(&c->mu);
+    if (is_taken) {
+        c->last_us = cli_now_us();
+    } else {
+        c->taken -= r->batch.records;
+        c->records -= r->batch.records;
+        c->bytes -= r->batch.bytes;
+    }
+    pthread_mutex_unlock(&c->mu);
+
+    r->batch = (struct batch){.ends = r->batch.ends};
+    r->out.len = 0;
+}
+
+/* Give the batch to the command. None starts after an interrupt, or after another one has failed. */
+static void batch_run(struct reader *r)
+{
+    struct consume *c = r->all;
+    const struct batch *batch = &r->batch;
+    struct sti_err cause, err;
+
+    pthread_mutex_lock(&c->mu);
+    bool starts = !c->exec_failed && !cli_interrupted;
+    pthread_mutex_unlock(&c->mu);
+
+    int rc = STI_E_CANCELLED;
+    if (starts) {
+        rc = cli_exec_run(c->exec.command, r->out.data, r->out.len, (uint32_t)c->exec.timeout_ms,
+                          &cause);
+    }
+
+    if (starts && rc != STI_OK) {
+        (void)sti_err_set(
+            &err, rc, "%s. Its batch is not committed: %llu record%s, from offset %lld of %s-%d",
+            cause.msg, (unsigned long long)batch->records, batch->records == 1 ? "" : "s",
+            (long long)batch->first.offset, batch->first.topic, batch->first.partition);
+        failed(c, rc, &err);
+
+        pthread_mutex_lock(&c->mu);
+        c->exec_failed = true;
+        pthread_mutex_unlock(&c->mu);
+    }
+
+    r->is_ahead = r->is_ahead || rc != STI_OK;
+    batch_clear(r, rc == STI_OK);
+}
+
+/* Write the buffer or run the command, then commit. It is not an error if another member now owns a
+ * partition, or if its topic was deleted.
+ * @param offsets  NULL: the consumer's positions, so all records of the last poll must be handled */
+static void commit_at(struct reader *r, const struct sti_assigned *offsets, size_t count)
 {
     struct sti_err err;
 
     output(r);
+    if (r->batch.records > 0) {
+        batch_run(r);
+    }
 
     pthread_mutex_lock(&r->all->mu);
-    bool written = !r->all->pipe_closed;
+    bool written = !r->all->pipe_closed && !r->is_ahead;
     pthread_mutex_unlock(&r->all->mu);
 
     /* After a commit of records that were never written, the group would skip them. */
     if (written) {
-        int rc = sti_consumer_commit(r->consumer, NULL, 0, &err);
+        int rc = sti_consumer_commit(r->consumer, offsets, count, &err);
         bool reassigned = rc == STI_E_FENCED || rc == STI_E_UNKNOWN_MEMBER;
         bool deleted = rc == STI_E_UNKNOWN_TOPIC || rc == STI_E_UNKNOWN_PARTITION;
         if (rc != STI_OK && !reassigned && !deleted) {
@@ -318,6 +409,11 @@ static void commit(struct reader *r)
     r->committed_us = cli_now_us();
 }
 
+static void commit(struct reader *r)
+{
+    commit_at(r, NULL, 0);
+}
+
 static void on_rebalance(void *arg, enum sti_rebalance what, const struct sti_assigned *partitions,
                          size_t count)
 {
@@ -326,6 +422,9 @@ static void on_rebalance(void *arg, enum sti_rebalance what, const struct sti_as
     r->connected = true;
     if (what == STI_REBALANCE_REVOKED) {
         commit(r);
+    }
+    if (what == STI_REBALANCE_LOST && r->batch.records > 0) {
+        batch_clear(r, false); /* the next owner of the partitions reads these records */
     }
 
     for (size_t i = 0; what == STI_REBALANCE_LOST && i < count; i++) {
@@ -357,6 +456,15 @@ static int subscribe(struct reader *r, struct sti_err *err)
     subscription.on_rebalance = on_rebalance;
     subscription.arg = r;
 
+    /* A member does not poll while its command runs. It must keep its partitions meanwhile, or
+     * another one would run the same batch. */
+    if (r->all->exec.command != NULL) {
+        uint32_t exec_ms = (uint32_t)r->all->exec.timeout_ms + CLI_EXEC_GRACE_MS;
+        subscription.max_poll_interval_ms += exec_ms;
+        subscription.rebalance_timeout_ms += exec_ms;
+        r->committed_us = cli_now_us(); /* the first batch gets time to fill too */
+    }
+
     int rc = sti_consumer_subscribe(r->consumer, &subscription, err);
     free(topics);
     return rc;
@@ -385,10 +493,105 @@ static void group_idle(struct reader *r)
 
 /* ---- reading ------------------------------------------------------------------------------- */
 
+/* End the command at a record whose schema could not be fetched. */
+static void fail_at(struct consume *c, const struct sti_records *records, size_t index,
+                    const struct sti_err *outage)
+{
+    struct sti_err err = *outage;
+
+    (void)sti_err_wrap(&err, err.code, "the group stays at offset %lld of %s-%d",
+                       (long long)records->records[index].offset, records->topic,
+                       records->partition);
+    failed(c, err.code, &err);
+}
+
+static void format_record(struct reader *r, const struct sti_records *records, size_t index)
+{
+    if (r->all->filter == NULL) { /* otherwise it is decoded already */
+        serde_reader_start(&r->shown, &records->records[index]);
+    }
+    cli_format_record(r->all->format, &r->out, records->topic, records->partition, &r->shown);
+}
+
+static struct sti_assigned place_of(const struct sti_records *records, int64_t offset)
+{
+    return (struct sti_assigned){.topic = records->topic,
+                                 .partition = records->partition,
+                                 .epoch = records->epoch,
+                                 .offset = offset,
+                                 .timestamp_ms = -1};
+}
+
+/* Add a record to the batch. Returns false if it must wait for the next one, or the command ends. */
+static bool batch_add(struct reader *r, const struct sti_records *records, size_t index)
+{
+    struct consume *c = r->all;
+    struct batch *batch = &r->batch;
+    size_t len_before = r->out.len;
+
+    if (batch->is_full) {
+        return false;
+    }
+
+    /* The command would take the raw bytes, and the group would commit them. */
+    format_record(r, records, index);
+    const struct sti_err *outage = serde_reader_outage(&r->shown);
+    if (outage != NULL) {
+        fail_at(c, records, index, outage);
+    }
+
+    batch->is_full = batch->records > 0 && r->out.len > (size_t)c->exec.batch_bytes;
+    if (outage != NULL || batch->is_full || take(c, 1) == 0) {
+        r->out.len = len_before;
+        return false;
+    }
+
+    if (batch->records++ == 0) {
+        batch->first = place_of(records, records->records[index].offset);
+    }
+    batch->is_full = batch->records == (uint64_t)c->exec.batch_records;
+    return true;
+}
+
+/* Note that the batch has the records of a partition up to the index `end`. */
+static void batch_set_end(struct batch *batch, const struct sti_records *records, size_t end)
+{
+    size_t i = 0;
+    while (i < batch->end_count && (batch->ends[i].partition != records->partition ||
+                                    strcmp(batch->ends[i].topic, records->topic) != 0)) {
+        i++;
+    }
+
+    if (i == batch->end_count) {
+        batch->ends = xrealloc(batch->ends, ++batch->end_count * sizeof *batch->ends);
+    }
+    batch->ends[i] = place_of(records, records->records[end - 1].offset + 1);
+}
+
+/* Like emit, for --exec. It also stops when the batch is full. */
+static size_t emit_to_batch(struct reader *r, const struct sti_records *records, size_t first,
+                            size_t count)
+{
+    size_t added = 0;
+    while (added < count && batch_add(r, records, first + added)) {
+        added++;
+    }
+
+    if (added > 0) {
+        r->batch.bytes += tally(r->all, &records->records[first], added);
+        batch_set_end(&r->batch, records, first + added);
+    }
+    return added;
+}
+
 /* Print and count up to `count` records from index `first` on. Returns how many --count allowed. */
 static size_t emit(struct reader *r, const struct sti_records *records, size_t first, size_t count)
 {
     struct consume *c = r->all;
+
+    if (c->exec.command != NULL) {
+        return emit_to_batch(r, records, first, count);
+    }
 
     count = take(c, count);
     if (count == 0) {
@@ -396,10 +599,7 @@ static size_t emit(struct reader *r, const struct sti_records *records, size_t f
     }
 
     for (size_t i = first; !c->quiet && i < first + count; i++) {
-        if (c->filter == NULL) { /* otherwise it is decoded already */
-            serde_reader_start(&r->shown, &records->records[i]);
-        }
-        cli_format_record(c->format, &r->out, records->topic, records->partition, &r->shown);
+        format_record(r, records, i);
 
         /* Decoded records can be far larger than their batch. */
         if (r->out.len >= FLUSH_BYTES) {
@@ -407,7 +607,7 @@ static size_t emit(struct reader *r, const struct sti_records *records, size_t f
         }
     }
 
-    tally(c, &records->records[first], count);
+    (void)tally(c, &records->records[first], count);
     return count;
 }
 
@@ -419,13 +619,15 @@ static bool is_in_time_range(const struct consume *c, const struct sti_record *r
                                   (since_ms < 0 || record->timestamp >= since_ms));
 }
 
-/* Emit the matches among the first `count` records. Returns how many were emitted or skipped. */
-static size_t emit_matches(struct reader *r, const struct sti_records *records, size_t count)
+/* Emit the matches among `count` records from index `first` on. Returns how many were emitted or
+ * skipped. */
+static size_t emit_matches(struct reader *r, const struct sti_records *records, size_t first,
+                           size_t count)
 {
     struct consume *c = r->all;
-    size_t i = 0;
+    size_t i = first;
 
-    for (; i < count && !stopping(c); i++) {
+    for (; i < first + count && !stopping(c); i++) {
         const struct sti_record *record = &records->records[i];
         const struct sti_err *outage = NULL;
         serde_reader_start(&r->shown, record);
@@ -435,10 +637,7 @@ static size_t emit_matches(struct reader *r, const struct sti_records *records, 
 
         /* A group would commit the record, and never see whether it matches. */
         if (outage != NULL && c->selection.common.group != NULL) {
-            struct sti_err err = *outage;
-            (void)sti_err_wrap(&err, err.code, "the group stays at offset %lld of %s-%d",
-                               (long long)record->offset, records->topic, records->partition);
-            failed(c, err.code, &err);
+            fail_at(c, records, i, outage);
             break;
         }
         if (matches && emit(r, records, i, 1) == 0) {
@@ -447,13 +646,29 @@ static size_t emit_matches(struct reader *r, const struct sti_records *records, 
     }
 
     output(r); /* a rare match should not wait for the end of a long search */
-    return i;
+    return i - first;
+}
+
+/* Keep the records from index `first` on out of the group's commits.
+ * @param again  a later poll returns them; otherwise their partition is paused */
+static void put_back(struct reader *r, const struct sti_records *records, size_t first, bool again)
+{
+    struct sti_err err;
+
+    int rc = cli_rewind(r->consumer, records, first, &err);
+    if (rc == STI_OK && again) {
+        rc = sti_consumer_resume(r->consumer, records->topic, records->partition, &err);
+    }
+
+    if (rc != STI_OK) {
+        r->is_ahead = true;
+        failed(r->all, rc, &err);
+    }
 }
 
 static void handle(struct reader *r, const struct sti_records *records)
 {
     struct consume *c = r->all;
-    struct sti_err err;
 
     if (records->lost_from >= 0) {
         output(r); /* print the earlier records first */
@@ -464,11 +679,23 @@ static void handle(struct reader *r, const struct sti_records *records)
     const struct cli_source *source = selection_source(&c->selection, records->topic);
     size_t count = source == NULL ? records->count : cli_source_before_end(source, records);
     bool takes_all = c->filter == NULL && !c->has_time_range;
-    count = takes_all ? emit(r, records, 0, count) : emit_matches(r, records, count);
+    uint64_t polled_us = cli_now_us();
+    size_t done = 0;
+    bool must_poll = false;
 
-    if (c->selection.common.group != NULL && count < records->count &&
-        cli_rewind(r->consumer, records, count, &err) != STI_OK) {
-        failed(c, err.code, &err);
+    /* One poll can fill many batches. If they take long, a rebalance must not wait for all. */
+    do {
+        done += (takes_all ? emit : emit_matches)(r, records, done, count - done);
+        if (!r->batch.is_full) {
+            break;
+        }
+
+        commit_at(r, r->batch.ends, r->batch.end_count);
+        must_poll = cli_now_us() - polled_us > COMMIT_US;
+    } while (done < count && !must_poll && !stopping(c));
+
+    if (c->selection.common.group != NULL && done < records->count) {
+        put_back(r, records, done, must_poll);
     }
 
     (void)reached(r, records);
@@ -740,7 +967,8 @@ static void *reader_main(void *arg)
             }
 
             rc = sti_consumer_poll(r->consumer, POLL_MS, &records, &err);
-            if (rc == STI_E_WOULD_BLOCK && !c->quiet && cli_reader_gone()) {
+            bool prints = !c->quiet && c->exec.command == NULL;
+            if (rc == STI_E_WOULD_BLOCK && prints && cli_reader_gone()) {
                 break; /* without records, no write would detect the closed pipe */
             }
             if (rc == STI_E_WOULD_BLOCK && c->selection.common.group != NULL) {
@@ -939,7 +1167,7 @@ static int consume_run(struct consume *c)
 
     c->first_us = cli_now_us();
     struct cli_progress *progress = NULL;
-    if (rc == STI_OK) {
+    if (rc == STI_OK && c->exec.command == NULL) { /* a command may write to the terminal */
         progress = cli_progress_start("read", &c->records, &c->bytes);
     }
     c->below = isatty(STDOUT_FILENO) ? progress : NULL;
@@ -970,6 +1198,7 @@ static int consume_run(struct consume *c)
         sti_consumer_close(readers[i].consumer);
         free(readers[i].assignments);
         free(readers[i].out.data);
+        free(readers[i].batch.ends);
         serde_reader_fini(&readers[i].shown);
     }
 
@@ -1021,6 +1250,31 @@ static bool take_decode_as(const struct cli *cli, const char *name, const char *
     return true;
 }
 
+static bool take_exec_option(const struct cli *cli, struct exec_options *exec, int option,
+                             const char *value)
+{
+    exec->has_limits = exec->has_limits || option != OPT_EXEC;
+
+    switch (option) {
+    case OPT_EXEC_TIMEOUT:
+        return cli_quantity(cli, "exec-timeout", "ms", value, 1, EXEC_TIMEOUT_MS_MAX,
+                            &exec->timeout_ms);
+    case OPT_BATCH_BYTES:
+        return cli_number(cli, "batch-bytes", value, 1, BATCH_BYTES_MAX, &exec->batch_bytes);
+    case OPT_BATCH_RECORDS:
+        return cli_number(cli, "batch-records", value, 1, INT64_MAX, &exec->batch_records);
+    default:
+        break;
+    }
+
+    if (exec->command != NULL || value[0] == '\0') {
+        (void)cli_usage(cli, "--exec takes exactly one command, in quotes");
+        return false;
+    }
+    exec->command = value;
+    return true;
+}
+
 static bool take_option(struct consume *c, struct texts *texts, int option, const char *value)
 {
     static const char *const isolations[] = {"committed", "uncommitted", NULL};
@@ -1037,7 +1291,7 @@ static bool take_option(struct consume *c, struct texts *texts, int option, cons
     case OPT_PARTITION:
         return selection_add_partitions(&c->selection, value);
     case OPT_PARALLEL:
-        return cli_number(c->cli, "parallel", value, 1, 256, &c->parallel);
+        return cli_number(c->cli, "parallel", value, 1, CLI_EXEC_RUNNING_MAX, &c->parallel);
     case OPT_FROM:
         return cli_start(c->cli, "from", value, &c->selection.from);
     case OPT_LAST:
@@ -1065,6 +1319,11 @@ static bool take_option(struct consume *c, struct texts *texts, int option, cons
     case CLI_OPT_REGISTRY_USER:
     case CLI_OPT_REGISTRY_PASSWORD_FILE:
         return cli_decoder_option(&c->decoder, option, value);
+    case OPT_EXEC:
+    case OPT_EXEC_TIMEOUT:
+    case OPT_BATCH_BYTES:
+    case OPT_BATCH_RECORDS:
+        return take_exec_option(c->cli, &c->exec, option, value);
     case OPT_FORMAT:
         texts->format = value;
         return true;
@@ -1139,6 +1398,12 @@ static bool check(const struct consume *c)
         wrong = "--partition does not go with --group, which assigns partitions";
     } else if (group && c->selection.last >= 0) {
         wrong = "--last does not go with --group, which continues at its committed offsets";
+    } else if (c->exec.command != NULL && !group) {
+        wrong = "--exec needs --group, which stores what the command has taken";
+    } else if (c->exec.command != NULL && c->quiet) {
+        wrong = "--quiet does not go with --exec, which gives the records to its command";
+    } else if (c->exec.command == NULL && c->exec.has_limits) {
+        wrong = "--batch-bytes, --batch-records and --exec-timeout need --exec";
     } else if (c->has_from && c->selection.last >= 0) {
         wrong = "give --from or --last, not both";
     } else if (selection_is_left_to_group(s) && has_bracket(s)) {
@@ -1157,6 +1422,11 @@ static bool check(const struct consume *c)
     return wrong == NULL;
 }
 
+static bool prints_to_terminal(const struct consume *c)
+{
+    return c->exec.command == NULL && isatty(STDOUT_FILENO);
+}
+
 /* Without --format, a record is printed with its topic if it could be from several, as grep does
  * with files. */
 static const char *default_format(const struct consume *c)
@@ -1167,7 +1437,7 @@ static const char *default_format(const struct consume *c)
     }
 
     /* Scripts that read one pattern as a group rely on getting only the values. */
-    bool is_script = s->common.group != NULL && !isatty(STDOUT_FILENO);
+    bool is_script = s->common.group != NULL && !prints_to_terminal(c);
     bool is_ambiguous = s->word_count > 1 || (s->pattern_count > 0 && !is_script);
     return is_ambiguous ? "%t\t%v" : "value";
 }
@@ -1183,6 +1453,9 @@ static int run(struct cli *cli, int argc, char **argv)
     c->count = c->selection.last = -1;
     c->matches = json_object();
     c->parallel = 1;
+    c->exec = (struct exec_options){.timeout_ms = EXEC_TIMEOUT_MS_DEFAULT,
+                                    .batch_bytes = BATCH_BYTES_DEFAULT,
+                                    .batch_records = INT64_MAX};
     c->selection.from = (struct sti_assigned){.offset = STI_START_END, .timestamp_ms = -1};
     pthread_mutex_init(&c->mu, NULL);
 
@@ -1211,12 +1484,13 @@ static int run(struct cli *cli, int argc, char **argv)
         if (check(c)) {
             const char *usual = default_format(c);
             time_range_set(c);
-            c->format =
-                cli_format_parse(cli, texts.format != NULL ? texts.format : usual, texts.delimiter);
+            c->format = cli_format_parse(cli, texts.format != NULL ? texts.format : usual,
+                                         texts.delimiter, prints_to_terminal(c));
         }
 
         if (c->format != NULL) {
-            c->decoder.is_strict = c->filter != NULL && c->selection.common.group != NULL;
+            bool needs_schemas = c->filter != NULL || c->exec.command != NULL;
+            c->decoder.is_strict = needs_schemas && c->selection.common.group != NULL;
             status = cli_decoder_open(cli, &c->decoder);
         }
         if (status == CLI_OK) {
@@ -1262,6 +1536,16 @@ static const struct cli_option consume_options[] = {
     {"group", "G", OPT_GROUP,
      "read as a member of this consumer group, which stores how far it has read. --from applies to "
      "topics that are new to the group"},
+    {"exec", "COMMAND", OPT_EXEC,
+     "with --group: run this shell command for each batch, with the records as its standard input. "
+     "The batch is committed if the command reads all of it and exits with status 0. Otherwise "
+     "consume fails, and the group reads the batch again"},
+    {"batch-bytes", "B", OPT_BATCH_BYTES,
+     "with --exec: limit of a batch; a larger record goes alone (default 1M)"},
+    {"batch-records", "N", OPT_BATCH_RECORDS,
+     "with --exec: limit of the records in a batch (default: unlimited)"},
+    {"exec-timeout", "D", OPT_EXEC_TIMEOUT,
+     "kill the command of --exec if a batch takes longer than this (default 5m)"},
     {"isolation", "I", OPT_ISOLATION,
      "committed: skip aborted records, and read only up to the oldest open transaction; "
      "uncommitted: read all records (default committed)"},
@@ -1303,6 +1587,9 @@ const struct cli_command cli_consume = {
     "Numbers are compared exactly, and times in ISO 8601 as times (default zone: UTC).\n"
     "Put a text or name that looks like an expression in JSON's quotes: "
     "'\"first name\" ~ \"a or b\"'.\n"
+    "A group commits what it has written to a pipe, even if the reader then fails. --exec does "
+    "not. Its batch starts when it is full, or after about a second. Each --parallel member runs "
+    "one command at a time. An interrupt waits for the running commands; a second one ends them.\n"
     "With --count or --until-end, an outage of --timeout-ms is an error. Otherwise the command\n"
     "warns and keeps trying.\n"
     "A summary follows on standard error; with --json it is the last line of standard output.\n"
@@ -1312,5 +1599,6 @@ const struct cli_command cli_consume = {
     "  streamit consume orders --from -2h --until -1h --filter value.status=PAID\n"
     "  streamit consume orders --until-end --filter 'total > 490 or vip = true'\n"
     "  streamit consume orders --last 10 --until-end\n"
+    "  streamit consume orders --group zip --until-end --exec 'gzip >> orders.gz'\n"
     "  streamit consume 'order*' --partition 0-2 --from 2026-12-18 --until-end\n",
     run, consume_options};

@@ -217,6 +217,7 @@ static const struct rule {
     {"", "acks", NULL, "none|leader|quorum"},
     {"", "before", NULL, "end"},
     {"", "compression", NULL, "none|gzip|snappy|lz4|zstd"},
+    {"consume", "exec", offer_files, NULL},
     {"consume", "filter", NULL, "key=|key.|value=|value.|header."},
     {"consume", "format", NULL, "value|json"},
     {"produce", "format", NULL, "lines|json"},

@@ -2,7 +2,6 @@
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
-#include <unistd.h>
 
 #include "cli.h"
 #include "lib/base/buffer.h"
@@ -80,7 +79,8 @@ static bool pattern_check(const struct cli *cli, const char *pattern, size_t len
     return true;
 }
 
-struct cli_format *cli_format_parse(const struct cli *cli, const char *text, const char *delimiter)
+struct cli_format *cli_format_parse(const struct cli *cli, const char *text, const char *delimiter,
+                                    bool terminal)
 {
     struct cli_format *format = xcalloc(1, sizeof *format);
 
@@ -91,7 +91,7 @@ struct cli_format *cli_format_parse(const struct cli *cli, const char *text, con
     } else {
         format->kind = FORMAT_PATTERN;
     }
-    format->terminal = isatty(STDOUT_FILENO) != 0;
+    format->terminal = terminal;
 
     format->pattern = unescaped(cli, "format", text, &format->pattern_len);
     if (format->pattern == NULL) {

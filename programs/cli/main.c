@@ -7,6 +7,7 @@
 
 #include "commands.h"
 #include "dev.h"
+#include "exec.h"
 #include "lib/base/long_options.h"
 #include "lib/base/secret.h"
 #include "lib/base/stdfds.h"
@@ -111,6 +112,7 @@ static void on_signal(int signo)
             write(exit_summary.fd, exit_summary.text, exit_summary.len) < 0) {
             /* the error cannot be reported */
         }
+        cli_exec_terminate_all();
         _exit(CLI_INTERRUPTED);
     }
     cli_interrupted = true;

@@ -113,6 +113,7 @@ class OneNode(harness.TestCase):
         self.cli(self.server, "topic", "create", "other")
         for words in (
             ["consume", "t"],
+            ["consume", "t", "--exec", "cat"],
             ["consume", "other", "--until-end"],
             ["copy", "t", "--to-topic", "other", "--until-end"],
         ):
