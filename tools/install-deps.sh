@@ -31,7 +31,7 @@ least= # " PACKAGE=VERSION ", for packages that must have at least that version
 for purpose in "$@"; do
     found=
     while read -r kind package mark; do
-        if [ "$kind" = "$purpose" ]; then
+        if [ "$kind" = "$purpose" ] || [ "$kind" = "$purpose/$release" ]; then
             case $package in
             */"$release"-*) ;;
             */*) package=${package%/*} mark= ;;
