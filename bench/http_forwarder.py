@@ -134,15 +134,13 @@ class Bench:
                     self.figures.add(f"more memory, batch = {batch}", measure.anonymous_mb(pid) - before, "MB")
 
     def exec(self) -> None:
-        with self.figures.part("exec", "a group gives its records to cat"):
-            rounds = [
-                (
-                    self.consume(f"--group {next(self.groups)} --exec cat"),
-                    self.consume(f"--group {next(self.groups)}", "| cat"),
-                )
-                for _ in range(ROUNDS)
-            ]
-            self.add_rates("--exec", "a pipe", rounds)
+        def rate(options: str, pipe: str = "") -> float:
+            return self.consume(f"--group {next(self.groups)} {options}", pipe)
+
+        for size in "1M", "16M":
+            with self.figures.part(f"exec {size}", f"a group gives batches of {size} to cat"):
+                rounds = [(rate(f"--exec cat --batch-bytes {size}"), rate("", "| cat")) for _ in range(ROUNDS)]
+                self.add_rates("--exec", "a pipe", rounds)
 
 
 def main() -> None:

@@ -206,6 +206,11 @@ SERVICES = {
         "http_posts.py",
         "wrk posts single records of 100 B. A figure is a median of 3 rounds.",
     ),
+    "http_forwarder": (
+        "Records to a URL or a command",
+        "http_forwarder.py",
+        "Orders have 200 B, in 12 partitions. The receiver is a bare server. A figure is a median of 3 rounds.",
+    ),
     "schemas": (
         "The schema registry",
         "schemas.py",

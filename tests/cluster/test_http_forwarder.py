@@ -1,6 +1,6 @@
 #!/usr/bin/env tests/python
-"""forwarder_http on three nodes with TLS and users. Through a killed node, a reload, and a receiver that fails, hangs or
-refuses everything, each matching record reaches the receiver or the dead letters, in order.
+"""forwarder_http on three nodes with TLS and users. Through a killed node, a reload, and a receiver that fails, hangs
+or refuses everything, each matching record reaches the receiver or the dead letters, in order.
 
 Two instances run side by side: one sends single records, and the other batches.
 """
