@@ -24,9 +24,6 @@ SDK = Path(__file__).resolve().parent.parent / "sdk"
 UNSTABLE = (
     "auth.h",
     "broker*.h",
-    "request.h",
-    "schemas.h",
-    "serde.h",
     "peer_sim.h",
     "alloc.h",
     "base64.h",
@@ -35,7 +32,6 @@ UNSTABLE = (
     "fault.h",
     "json.h",
     "option_row.h",
-    "schema_id.h",
     "siphash.h",
     "stateless.h",
     "text.h",

@@ -43,8 +43,7 @@ static void validator_find(void *arg, const struct sti_binding *broker)
 static void instance_choose(void *arg, const struct sti_binding *binding)
 {
     struct choice *choice = arg;
-    if (binding->vtable->major != STI_SCHEMAS_MAJOR ||
-        binding->vtable->minor != STI_SCHEMAS_MINOR) {
+    if (binding->vtable->major != STI_SCHEMAS_MAJOR) {
         return;
     }
 

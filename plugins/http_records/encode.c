@@ -99,7 +99,7 @@ static void registry_visit(void *arg, const struct sti_binding *binding)
 
     question->visited++;
     if (question->is_asked || schemas->iface.major != STI_SCHEMAS_MAJOR ||
-        schemas->iface.minor != STI_SCHEMAS_MINOR || !STI_IFACE_HAS(schemas, add)) {
+        !STI_IFACE_HAS(schemas, add)) {
         return;
     }
 

@@ -503,8 +503,7 @@ struct console *console_new(const struct sti_host *host, uint64_t total, uint64_
 static void on_serde(void *arg, const struct sti_binding *binding)
 {
     struct console *console = arg;
-    if (console->serde.vtable == NULL && binding->vtable->major == STI_SERDE_MAJOR &&
-        binding->vtable->minor == STI_SERDE_MINOR) {
+    if (console->serde.vtable == NULL && binding->vtable->major == STI_SERDE_MAJOR) {
         console->serde = *binding;
     }
 }

@@ -5,7 +5,7 @@
  *
  * These bytes begin the last header __key_schema_id or __value_schema_id. Without such a header,
  * they begin the key or value. For Protobuf, the indexes of the message follow them there.
- * A helper: it is compiled into the plugin, which links libstreamit-batch.
+ * The functions are compiled into the plugin, which links libstreamit-batch.
  */
 #ifndef STREAMIT_SCHEMA_ID_H
 #define STREAMIT_SCHEMA_ID_H

@@ -1,5 +1,5 @@
 /* streamit/schemas.h -- interface "streamit.schemas": a schema registry, for other plugins of its
- * node. Its major is 0, so it may change in any release.
+ * node.
  *
  * The caller polls, so it holds no reference to the instance while the registry is slow, and a
  * reload can replace the instance at any time.
@@ -15,8 +15,8 @@ extern "C" {
 #endif
 
 #define STI_SCHEMAS_ID    "streamit.schemas"
-#define STI_SCHEMAS_MAJOR 0
-#define STI_SCHEMAS_MINOR 3
+#define STI_SCHEMAS_MAJOR 1
+#define STI_SCHEMAS_MINOR 0
 
 /* Who asks. A registry that has the node's rights applies them as in its REST API. Frozen. */
 struct sti_schema_caller {
@@ -54,7 +54,7 @@ static inline struct sti_schema_id sti_schema_query_id(const struct sti_schema_q
     struct sti_schema_id id;
 
     memset(&id, 0, sizeof id);
-    id.has_guid = STI_HAS(query, guid);
+    id.has_guid = query->guid != NULL;
     if (id.has_guid) {
         memcpy(id.guid, query->guid, STI_GUID_LEN);
     } else {

@@ -1,6 +1,5 @@
 /* streamit/serde.h -- interface "streamit.serde": decodes, filters and encodes records with their
- * schemas, as `streamit consume` and `streamit produce` do. Its major is 0, so it may change in any
- * release.
+ * schemas, as `streamit consume` and `streamit produce` do.
  *
  * The node itself decodes no record. The plugin `serde` hands the work to a process with limits on
  * memory and time, and gets schemas from the node's instances of "streamit.schemas". A node loads
@@ -31,8 +30,8 @@ extern "C" {
 #endif
 
 #define STI_SERDE_ID    "streamit.serde"
-#define STI_SERDE_MAJOR 0
-#define STI_SERDE_MINOR 1
+#define STI_SERDE_MAJOR 1
+#define STI_SERDE_MINOR 0
 
 /* ---- decoding */
 

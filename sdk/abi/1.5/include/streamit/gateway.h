@@ -213,16 +213,47 @@ struct sti_gateway_topic_info {
     uint64_t created_index;
 };
 
-/* Since 1.2. Where `follow` begins. It copies everything. */
-struct sti_gateway_start {
-    uint32_t struct_size;
-    int32_t partition;
-    const char *topic;
-    uint8_t topic_id[16];
-    int64_t offset;       /* or STI_FROM_* */
+/* Since 1.2. Where a partition continues. Frozen. */
+struct sti_gateway_place {
+    int64_t offset;
     int32_t leader_epoch; /* that `followed` or `advanced` has given for it, or -1 */
     uint32_t reserved;    /* 0 */
 };
+
+/* Since 1.2. Where `follow` begins. It copies everything. */
+struct sti_gateway_start {
+    uint32_t struct_size;
+    int32_t partition; /* or STI_PARTITION_ALL */
+    const char *topic;
+    uint8_t topic_id[16];
+    int64_t offset;       /* or STI_FROM_* */
+    int32_t leader_epoch; /* as in struct sti_gateway_place */
+    uint32_t flags;       /* STI_FOLLOW_* */
+
+    /* With STI_FROM_END, these move the start of each partition back, but not before its oldest
+     * record. `advanced` reports it before `subscribed`. */
+    int64_t last; /* by so many offsets */
+    /* Or to the first record at or after a time, which is written as for `streamit consume --from`:
+     * "2026-12-18T10:00:00Z", "-15m". NULL: none */
+    const char *since;
+
+    /* With STI_PARTITION_ALL: NULL, or the places of the first partitions, which replace `offset`.
+     * The other partitions begin at offset 0. */
+    const struct sti_gateway_place *places;
+    int32_t place_count;
+    int32_t first_partition; /* of these, the one that is read first */
+};
+
+/* An offset after the end of the log fails with OFFSET_OUT_OF_RANGE, and does not go back. */
+#define STI_FOLLOW_EXACT 0x1u
+/* Reads are delivered in the order in which they began, so a near leader cannot overtake a far one.
+ * This suits a client that takes a few records, and then continues with another `first_partition`. */
+#define STI_FOLLOW_IN_TURN 0x2u
+/* At the end of a log, this node reads new records once for all subscriptions with this flag. It
+ * checks each client's right and quota as `charge_read` does. */
+#define STI_FOLLOW_SHARED 0x4u
+/* A quota slows this subscription, also if its client has STI_GATEWAY_QUOTA_FAILS. */
+#define STI_FOLLOW_QUOTA_SLOWS 0x8u
 
 /* Since 1.2. What `describe_partition` returns. The caller sets `struct_size`. */
 struct sti_gateway_assignment {
@@ -309,14 +340,14 @@ struct sti_gateway_callbacks {
     /* Since 1.2. */
 
     /* The next record of `follow`. */
-    void (*followed)(void *user, uint64_t tag, const struct sti_record *record,
+    void (*followed)(void *user, uint64_t tag, int32_t partition, const struct sti_record *record,
                      int32_t leader_epoch);
     /* A read of `follow` has ended, with or without records, and the next one begins at `offset`.
      * That passes transaction markers and gaps, and goes back where the log has lost records. No
      * record before it has an epoch above `leader_epoch`, unless that is -1.
      * @param is_skipped  the offsets since the last callback were deleted before they were read */
-    void (*advanced)(void *user, uint64_t tag, int64_t offset, int32_t leader_epoch,
-                     bool is_skipped);
+    void (*advanced)(void *user, uint64_t tag, int32_t partition, int64_t offset,
+                     int32_t leader_epoch, bool is_skipped);
 };
 
 /* No slot is NULL. */
@@ -491,10 +522,10 @@ struct sti_gateway {
     uint64_t (*list_topics)(void *self, uint64_t known_index,
                             void (*visit)(void *arg, const struct sti_gateway_topic_info *topic),
                             void *arg);
-    /* Add a subscription to one partition, for a client that stores its own position. It calls
-     * `followed` and `advanced` in the place of `record`. An offset after the end of the log goes
-     * back. It fails with UNKNOWN_TOPIC if the name belongs to another ID. A plugin may have as many
-     * of these as its memory allows. @return as `subscribe` */
+    /* Add a subscription for a client that stores its own position. It calls `followed` and
+     * `advanced` in the place of `record`. An offset after the end of the log goes back. It fails
+     * with UNKNOWN_TOPIC if the name belongs to another ID. A plugin may have as many of these as its
+     * memory allows. @return as `subscribe` */
     int (*follow)(struct sti_gateway_client *client, const struct sti_gateway_start *start,
                   uint64_t tag, struct sti_err *err);
 

@@ -1,5 +1,5 @@
 /* streamit/http.h -- interface "streamit.http": an HTTP API without sockets, parsers or threads.
- * Since ABI 1.4.
+ * Since ABI 1.4; what is marked "Since 1.1" needs ABI 1.5.
  *
  * A handler gets whole requests, and responds once to each. Its listener, an instance of
  * transport_http, has the port, TLS, logins, timeouts and limits. It refuses web pages of origins
@@ -7,7 +7,7 @@
  * Through a request, a handler publishes and reads with the rights and quotas of that client.
  * gateway.h has the guarantees and the statuses.
  *
- *     request ---> [published, record, synced, unsubscribed, expired]* ---> closed
+ *     request ---> [published, record, synced, unsubscribed, expired, woken, writable]* ---> closed
  *
  * A request may wait, which needs no thread: for its records, its subscription, its timer, or a
  * `release`. If it has no response and waits for none of these, the listener responds 500.
@@ -21,13 +21,18 @@
  * Work on other threads. Call `hold` inside a callback. Later, any thread responds and calls
  * `release`. That is safe even if the client or the listener has gone meanwhile.
  *
+ * Streams. Since 1.1, `begin_stream` sends a response whose body follows bit by bit, as server-sent
+ * events need it. It holds no thread. The listener ends it when the login ends, when the client has
+ * gone or reads nothing for stall_timeout_ms, and at once when the listener stops. The handler then
+ * gets only `closed`. Proxies close a silent stream, so write something from a timer.
+ *
  * Reloads and shutdown. Replacing a handler replaces its listeners. A listener that stops lets all
  * timers expire at once, and waits for the responses. At its deadline, records without a result fail
  * with an unknown outcome, and requests without a response get 503. Every `closed` has run before
  * the handler's `stop`, which must release the requests that it still holds.
  *
  * Caveats. Everything in a request except `principal` is untrusted, and need not be UTF-8. The
- * listener counts request and response bodies, but no memory that the handler allocates.
+ * listener counts request and response bodies, and other memory only through `charge`.
  *
  * Tests. `streamit-conform FILE.so` tests these rules.
  */
@@ -42,7 +47,7 @@ extern "C" {
 
 #define STI_HTTP_ID    "streamit.http"
 #define STI_HTTP_MAJOR 1
-#define STI_HTTP_MINOR 0
+#define STI_HTTP_MINOR 1
 
 /* A header, or a parameter of the query. Both texts end with a zero. Frozen. */
 struct sti_http_field {
@@ -99,9 +104,11 @@ struct sti_http_request {
     /* Add a header to the response, such as "Allow". The listener refuses line breaks, and the
      * headers Content-Length, Transfer-Encoding, Connection and Access-Control-*. Any thread. */
     void (*add_header)(const struct sti_http_request *request, const char *name, const char *value);
-    /* Add bytes to the body of the response. Nothing is sent before `respond`. Any thread.
-     * @return false if the client has used its share of memory. The bytes are added all the same,
-     * but the handler should respond with what it has */
+    /* Add bytes to the body of the response. Nothing is sent before `respond` or `begin_stream`. Any
+     * thread.
+     * @return false if the client has used its share of memory, or has 64 KiB of a stream to read.
+     * The bytes are added all the same, but the handler should respond with what it has. A stream
+     * should wait for `writable`, as its subscription does */
     bool (*write)(const struct sti_http_request *request, const void *data, size_t len);
 
     /* ---- waiting */
@@ -130,6 +137,37 @@ struct sti_http_request {
     /* The offset from which the subscription continues in a partition; see sti_gateway.position.
      * @return -1 if it is not known */
     int64_t (*position)(const struct sti_http_request *request, int32_t partition);
+
+    /* ---- Since 1.1. Test STI_HAS(request, wake), or give the descriptor an abi_minor of 5. */
+
+    /* Run `woken` soon. Calls before it begins share one run. The request does not wait for this
+     * call, so it needs a stream, a timer or a `hold`. Any thread, also inside a gateway's `wake`. */
+    void (*wake)(const struct sti_http_request *request);
+    /* Open a client of the gateway with the login of this request, for all that `subscribe` cannot
+     * do: `follow`, several subscriptions, `pause`, or `charge_read` for records that many requests
+     * share. It has STI_GATEWAY_QUOTA_FAILS. The handler binds the gateway, and closes the client in
+     * `closed` at the latest. Usually the client's `wake` calls `wake`, and `woken` calls `poll`.
+     * @return as sti_gateway.open_sibling; STI_E_UNAVAILABLE (the listener is stopping, or the request
+     * has ended) */
+    int (*open_client)(const struct sti_http_request *request,
+                       const struct sti_gateway_callbacks *callbacks, void *user,
+                       struct sti_gateway_client **out, struct sti_err *err);
+
+    /* Send the status 200, the headers, and what `write` has added. From now on, `write` sends its
+     * bytes, and the request keeps its callbacks and waits for `end_stream`. The bytes of one callback
+     * leave together. `fail` cuts the connection, so that the client sees an incomplete response;
+     * `respond` and `add_header` break a rule. For a HEAD, only `closed` follows.
+     * @param content_type  such as "text/event-stream"; NULL: none */
+    void (*begin_stream)(const struct sti_http_request *request, const char *content_type);
+    /* End the stream after all that was written. Only `closed` follows. Any thread. */
+    void (*end_stream)(const struct sti_http_request *request);
+
+    /* Count memory of the handler against the client's share, until the request ends.
+     * @param len  all that the handler holds for this request; it replaces an earlier call
+     * @return STI_OK, always if `len` has not grown; STI_E_THROTTLED, and nothing has changed */
+    int (*charge)(const struct sti_http_request *request, size_t len, struct sti_err *err);
+    /* The listener's max_message_bytes, which also suits a body that the handler decompresses. */
+    size_t body_len_max;
 };
 
 /* All slots except `request` are optional. Pointers are borrowed for the call, and never NULL. */
@@ -160,6 +198,13 @@ struct sti_http {
      * this slot, the listener responds with the error. */
     void (*unsubscribed)(const struct sti_http_request *request, int status,
                          const struct sti_err *err);
+
+    /* Since 1.1. */
+
+    /* `wake` was called. */
+    void (*woken)(const struct sti_http_request *request);
+    /* `write` has returned false, and the client of the stream has read all of it since then. */
+    void (*writable)(const struct sti_http_request *request);
 };
 
 #define STI_HTTP_STATE_MAX 16384u
