@@ -1,129 +1,142 @@
-/* json_out.c -- writes records and errors as JSON, directly into the body of a response.
- *
- * The listener counts that body against the client's memory, so nothing is allocated here.
- */
+/* json_out.c -- writes records and errors as JSON. */
 #include "records.h"
 #include "streamit/base64.h"
 #include "streamit/text.h"
 
-enum { TEXT_LEN_MAX = 255, MESSAGE_LEN_MAX = 400 };
+enum {
+    TEXT_LEN_MAX = 255,
+    MESSAGE_LEN_MAX = 400,
+    ESCAPE_LEN_MAX = 6, /* of \u001F */
+    CHAR_LEN_MAX = 4,
+    PIECE_BYTES = 4096 /* of a string, for which the worst case is reserved at once */
+};
 
-/* ---- bytes ----------------------------------------------------------------------------------- */
+/* ---- text ------------------------------------------------------------------------------------ */
 
-static void send_bytes(struct records_writer *out, const char *data, size_t len)
+char *records_grow(struct records_text *out, size_t len)
 {
-    if (len > 0 && !out->request->write(out->request, data, len)) {
-        out->is_full = true;
-    }
-}
-
-void records_flush(struct records_writer *out)
-{
-    send_bytes(out, out->buffer, out->len);
-    out->len = 0;
-}
-
-static void put(struct records_writer *out, const char *data, size_t len)
-{
-    out->total += len;
-    if (out->request == NULL) {
-        return;
+    size_t capacity = sti_grown_capacity(out->capacity, len < 512 ? 512 : len);
+    char *data = capacity == 0 || out->has_failed ? NULL : realloc(out->data, capacity);
+    if (data == NULL) {
+        out->has_failed = true;
+        return NULL;
     }
 
-    if (len > sizeof out->buffer - out->len) {
-        records_flush(out);
-    }
-
-    if (len > sizeof out->buffer) {
-        send_bytes(out, data, len);
-    } else {
-        memcpy(out->buffer + out->len, data, len);
-        out->len += len;
-    }
+    out->data = data;
+    out->capacity = capacity;
+    return data + out->len;
 }
 
-void records_write(struct records_writer *out, const char *fmt, ...)
+void records_put_number(struct records_text *out, int64_t number)
 {
-    char text[TEXT_LEN_MAX + 1];
-    va_list args;
+    char text[sizeof "-9223372036854775808"], *end = text + sizeof text, *at = end;
+    uint64_t rest = number < 0 ? 0 - (uint64_t)number : (uint64_t)number;
 
-    va_start(args, fmt);
-    (void)vsnprintf(text, sizeof text, fmt, args);
-    va_end(args);
+    do {
+        *--at = (char)('0' + rest % 10);
+        rest /= 10;
+    } while (rest > 0);
 
-    put(out, text, strlen(text));
-}
-
-/* ---- strings --------------------------------------------------------------------------------- */
-
-static void put_escape(struct records_writer *out, uint8_t byte)
-{
-    static const char meanings[] = "\"\\\b\f\n\r\t", letters[] = "\"\\bfnrt";
-    static const char digits[] = "0123456789ABCDEF";
-
-    const char *meaning = memchr(meanings, byte, sizeof meanings - 1);
-    if (meaning != NULL) {
-        put(out, (const char[]){'\\', letters[meaning - meanings]}, 2);
-    } else if (byte < ' ') {
-        put(out, (const char[]){'\\', 'u', '0', '0', digits[byte >> 4], digits[byte & 15]}, 6);
-    } else {
-        put(out, "?", 1);
+    if (number < 0) {
+        *--at = '-';
     }
+    records_put(out, at, (size_t)(end - at));
 }
 
-/* A byte that is not UTF-8 becomes '?'. Only messages have such bytes, when they quote a request. */
-static void put_string(struct records_writer *out, const char *text, size_t len)
+/* Write the escape of an ASCII character. @return the position after it */
+static char *escape_write(char *to, uint8_t byte)
 {
-    const char *plain = text, *at = text, *end = text + len;
+    static const char letters[128] = {['"'] = '"',  ['\\'] = '\\', ['\b'] = 'b', ['\f'] = 'f',
+                                      ['\n'] = 'n', ['\r'] = 'r',  ['\t'] = 't'};
 
-    put(out, "\"", 1);
-    while (at < end) {
-        size_t char_len = sti_utf8_len(at, (size_t)(end - at));
-        bool needs_escape = (uint8_t)*at < ' ' || *at == '"' || *at == '\\';
-        if (char_len > 0 && !needs_escape) {
-            at += char_len;
-            continue;
+    *to++ = '\\';
+    if (letters[byte] != '\0') {
+        *to++ = letters[byte];
+        return to;
+    }
+
+    const char code[] = {'u', '0', '0', (char)('0' + (byte >> 4)), "0123456789ABCDEF"[byte & 15]};
+    memcpy(to, code, sizeof code);
+    return to + sizeof code;
+}
+
+/* Add the characters of a string, as far as they are UTF-8. @return the number of bytes taken */
+static size_t characters_put(struct records_text *out, const uint8_t *text, size_t len)
+{
+    size_t pos = 0;
+
+    while (pos < len) {
+        size_t stop = len - pos < PIECE_BYTES ? len : pos + PIECE_BYTES;
+        char *to = records_reserve(out, (stop - pos) * ESCAPE_LEN_MAX + CHAR_LEN_MAX);
+        if (to == NULL) {
+            return len;
         }
 
-        put(out, plain, (size_t)(at - plain));
-        put_escape(out, (uint8_t)*at);
-        plain = ++at;
-    }
+        while (pos < stop) {
+            uint8_t byte = text[pos];
+            if (byte >= ' ' && byte < 0x80 && byte != '"' && byte != '\\') {
+                *to++ = (char)text[pos++];
+                continue;
+            }
+            if (byte < 0x80) {
+                to = escape_write(to, text[pos++]);
+                continue;
+            }
 
-    put(out, plain, (size_t)(at - plain));
-    put(out, "\"", 1);
+            size_t char_len = sti_utf8_len(text + pos, len - pos);
+            if (char_len == 0) {
+                break;
+            }
+            memcpy(to, text + pos, char_len);
+            to += char_len;
+            pos += char_len;
+        }
+
+        out->len = (size_t)(to - out->data);
+        if (pos < stop) {
+            break;
+        }
+    }
+    return pos;
 }
 
-static void put_base64(struct records_writer *out, const uint8_t *data, size_t len)
+void records_put_message(struct records_text *out, const char *text)
 {
-    enum { PIECE = 3 * 256 }; /* a multiple of 3 needs no padding */
-    char text[STI_BASE64_LEN(PIECE)];
+    size_t len = strlen(text), pos = 0;
 
-    put(out, "\"", 1);
-    for (size_t pos = 0; pos < len; pos += PIECE) {
-        size_t piece = len - pos < PIECE ? len - pos : PIECE;
-        put(out, text, sti_base64_encode(text, data + pos, piece, true));
+    records_put_text(out, "\"");
+    while ((pos += characters_put(out, (const uint8_t *)text + pos, len - pos)) < len) {
+        records_put_text(out, "?");
+        pos++;
     }
-    put(out, "\"", 1);
+    records_put_text(out, "\"");
 }
 
 /* ---- records --------------------------------------------------------------------------------- */
 
-/* Add bytes as the member `name`, or as NAME_base64 if they are not UTF-8. */
-static void put_member(struct records_writer *out, const char *name, const void *data, size_t len)
+/* Add the end of a member's name, and bytes as its value. Unless they are UTF-8, the name gets the
+ * suffix _base64. */
+static void bytes_put(struct records_text *out, const void *data, size_t len)
 {
+    size_t before = out->len;
+
     if (data == NULL) {
-        records_write(out, "\"%s\":null", name);
-    } else if (sti_utf8_is_valid(data, len)) {
-        records_write(out, "\"%s\":", name);
-        put_string(out, data, len);
-    } else {
-        records_write(out, "\"%s_base64\":", name);
-        put_base64(out, data, len);
+        records_put_text(out, "\":null");
+        return;
     }
+
+    records_put_text(out, "\":\"");
+    if (characters_put(out, data, len) < len) {
+        out->len = before;
+        records_put_text(out, "_base64\":\"");
+
+        char *to = records_reserve(out, STI_BASE64_LEN(len));
+        out->len += to != NULL ? sti_base64_encode(to, data, len, true) : 0;
+    }
+    records_put_text(out, "\"");
 }
 
-static void put_headers(struct records_writer *out, const struct sti_record *record)
+static void headers_put(struct records_text *out, const struct sti_record *record)
 {
     const uint8_t *pos = record->headers, *value;
     const char *name;
@@ -136,43 +149,43 @@ static void put_headers(struct records_writer *out, const struct sti_record *rec
             return;
         }
 
-        records_write(out, "%s{", i > 0 ? "," : "");
-        put_member(out, "name", name, name_len);
-        put(out, ",", 1);
-        put_member(out, "value", value_len < 0 ? NULL : value, (size_t)value_len);
-        put(out, "}", 1);
+        records_put_text(out, i > 0 ? ",{\"name" : "{\"name");
+        bytes_put(out, name, name_len);
+        records_put_text(out, ",\"value");
+        bytes_put(out, value_len < 0 ? NULL : value, (size_t)value_len);
+        records_put_text(out, "}");
     }
 }
 
-void records_write_record(struct records_writer *out, const char *topic, int32_t partition,
-                          const struct sti_record *record)
+void records_put_record(struct records_text *out, const char *topic, int32_t partition,
+                        const struct sti_record *record, const char *error)
 {
-    put(out, "{", 1);
-    put_member(out, "topic", topic, strlen(topic));
-    records_write(out, ",\"partition\":%d,\"offset\":%lld,\"timestamp\":%lld,", partition,
-                  (long long)record->offset, (long long)record->timestamp);
+    records_put_text(out, "{\"topic\":\"");
+    records_put_text(out, topic);
+    records_put_text(out, "\",\"partition\":");
+    records_put_number(out, partition);
+    records_put_text(out, ",\"offset\":");
+    records_put_number(out, record->offset);
+    records_put_text(out, ",\"timestamp\":");
+    records_put_number(out, record->timestamp);
 
-    put_member(out, "key", record->key, record->key_len);
-    put(out, ",", 1);
-    put_member(out, "value", record->value, record->value_len);
+    records_put_text(out, ",\"key");
+    bytes_put(out, record->key, record->key_len);
+    records_put_text(out, ",\"value");
+    bytes_put(out, record->value, record->value_len);
+    if (error != NULL) {
+        records_put_text(out, ",\"value_error\":");
+        records_put_message(out, error);
+    }
 
-    records_write(out, ",\"headers\":[");
-    put_headers(out, record);
-    records_write(out, "]}");
+    records_put_text(out, ",\"headers\":[");
+    headers_put(out, record);
+    records_put_text(out, "]}");
 }
 
-/* ---- responses ------------------------------------------------------------------------------- */
+/* ---- errors ---------------------------------------------------------------------------------- */
 
-void records_respond(struct records_writer *out, int status)
-{
-    const struct sti_http_request *request = out->request;
-
-    put(out, "\n", 1); /* for a terminal */
-    request->respond(request, status, records_state_of(request)->response_type, out->buffer,
-                     out->len);
-}
-
-void records_write_reason(struct records_writer *out, const struct sti_err *err)
+static void reason_put(struct records_text *out, const struct sti_err *err)
 {
     bool is_unknown = (err->traits & STI_TRAIT_INDEFINITE) != 0;
     char message[MESSAGE_LEN_MAX];
@@ -180,7 +193,7 @@ void records_write_reason(struct records_writer *out, const struct sti_err *err)
     (void)snprintf(message, sizeof message, "%s%s: %s",
                    is_unknown ? "OUTCOME_UNKNOWN: the record may be stored; " : "",
                    sti_status_name(err->code), err->msg);
-    put_string(out, message, strlen(message));
+    records_put_message(out, message);
 }
 
 /* The REST proxy has codes of five digits for some errors. All others repeat the status. */
@@ -198,14 +211,82 @@ static int error_code_of(int status, const struct sti_err *err)
     }
 }
 
+void records_put_error(struct records_text *out, const struct sti_err *err)
+{
+    records_put_text(out, "\"error_code\":");
+    records_put_number(out, error_code_of(sti_http_status_of(err), err));
+    records_put_text(out, ",\"message\":");
+    reason_put(out, err);
+    records_put_text(out, "}");
+}
+
+/* ---- responses ------------------------------------------------------------------------------- */
+
+void records_flush(struct records_writer *out)
+{
+    if (out->len > 0) {
+        (void)out->request->write(out->request, out->buffer, out->len);
+    }
+    out->len = 0;
+}
+
+static void write_bytes(struct records_writer *out, const char *data, size_t len)
+{
+    if (len > sizeof out->buffer - out->len) {
+        records_flush(out);
+    }
+
+    if (len > sizeof out->buffer) {
+        (void)out->request->write(out->request, data, len);
+    } else {
+        memcpy(out->buffer + out->len, data, len);
+        out->len += len;
+    }
+}
+
+/* Add a short text, and free it. */
+static void write_text(struct records_writer *out, struct records_text *text)
+{
+    write_bytes(out, sti_xcheck(text->has_failed ? NULL : text->data), text->len);
+    free(text->data);
+}
+
+void records_write(struct records_writer *out, const char *fmt, ...)
+{
+    char text[TEXT_LEN_MAX + 1];
+    va_list args;
+
+    va_start(args, fmt);
+    (void)vsnprintf(text, sizeof text, fmt, args);
+    va_end(args);
+
+    write_bytes(out, text, strlen(text));
+}
+
+void records_respond(struct records_writer *out, int status)
+{
+    const struct sti_http_request *request = out->request;
+
+    write_bytes(out, "\n", 1); /* for a terminal */
+    request->respond(request, status, records_state_of(request)->response_type, out->buffer,
+                     out->len);
+}
+
+void records_write_reason(struct records_writer *out, const struct sti_err *err)
+{
+    struct records_text text = {0};
+
+    reason_put(&text, err);
+    write_text(out, &text);
+}
+
 void records_respond_error(struct records_writer *out, const struct sti_err *err)
 {
-    int status = sti_http_status_of(err);
+    struct records_text text = {0};
 
-    records_write(out, "\"error_code\":%d,\"message\":", error_code_of(status, err));
-    records_write_reason(out, err);
-    put(out, "}", 1);
-    records_respond(out, status);
+    records_put_error(&text, err);
+    write_text(out, &text);
+    records_respond(out, sti_http_status_of(err));
 }
 
 void records_refuse(const struct sti_http_request *request, int status, const char *fmt, ...)
@@ -218,8 +299,10 @@ void records_refuse(const struct sti_http_request *request, int status, const ch
     va_end(args);
 
     struct records_writer out = {.request = request};
+    struct records_text text = {0};
     records_write(&out, "{\"error_code\":%d,\"message\":", status);
-    put_string(&out, message, strlen(message));
-    put(&out, "}", 1);
+    records_put_message(&text, message);
+    write_text(&out, &text);
+    records_write(&out, "}");
     records_respond(&out, status);
 }

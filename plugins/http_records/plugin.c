@@ -31,29 +31,44 @@ static bool is_topic_name(const char *name)
     return name[len] == '\0' && len <= TOPIC_NAME_MAX && !is_dots;
 }
 
+/* @return false after responding with the error */
+static bool method_check(const struct sti_http_request *request, bool takes_post)
+{
+    if (strcmp(request->method, "GET") == 0 ||
+        (takes_post && strcmp(request->method, "POST") == 0)) {
+        return true;
+    }
+
+    request->add_header(request, "Allow", takes_post ? "GET, HEAD, POST" : "GET, HEAD");
+    records_refuse(request, 405,
+                   "this path does not take %.20s: write with POST /topics/TOPIC, and read with "
+                   "GET /topics/TOPIC/records",
+                   request->method);
+    return false;
+}
+
 static void route(const struct sti_http_request *request)
 {
     records_state_of(request)->response_type = RECORDS_JSON;
 
-    bool is_read = sti_http_path_is(request, "/topics/?/partitions/?/records");
-    bool has_partition = is_read || sti_http_path_is(request, "/topics/?/partitions/?");
-    if (!has_partition && !sti_http_path_is(request, "/topics/?")) {
-        records_refuse(request, 404,
-                       "no such path: use POST /topics/TOPIC, POST /topics/TOPIC/partitions/N or "
-                       "GET /topics/TOPIC/partitions/N/records");
+    bool is_read = sti_http_path_is(request, "/topics/?/records") ||
+                   sti_http_path_is(request, "/topics/?/partitions/?/records");
+    bool takes_post = sti_http_path_is(request, "/topics/?") ||
+                      sti_http_path_is(request, "/topics/?/partitions/?");
+    bool is_list =
+        sti_http_path_is(request, "/topics") || sti_http_path_is(request, "/topics/?/partitions");
+    if (!is_read && !takes_post && !is_list) {
+        records_refuse(
+            request, 404,
+            "no such path: use GET /topics, POST /topics/TOPIC, GET /topics/TOPIC/records "
+            "or GET /topics/TOPIC/partitions/N/records");
+        return;
+    }
+    if (!method_check(request, takes_post)) {
         return;
     }
 
-    if (strcmp(request->method, is_read ? "GET" : "POST") != 0) {
-        request->add_header(request, "Allow", is_read ? "GET, HEAD" : "POST");
-        records_refuse(request, 405,
-                       "this path does not take %.20s: write with POST /topics/TOPIC, and read "
-                       "with GET /topics/TOPIC/partitions/N/records",
-                       request->method);
-        return;
-    }
-
-    if (!is_topic_name(request->segments[1])) {
+    if (request->segment_count > 1 && !is_topic_name(request->segments[1])) {
         records_refuse(request, 422,
                        "\"%.60s\" is not a valid topic name: use 1 to %d letters, digits, '.', '_' "
                        "and '-'",
@@ -61,8 +76,8 @@ static void route(const struct sti_http_request *request)
         return;
     }
 
-    int64_t partition = STI_PARTITION_SPREAD;
-    if (has_partition) {
+    int64_t partition = takes_post ? STI_PARTITION_SPREAD : STI_PARTITION_ALL;
+    if (request->segment_count > 3) {
         const char *text = request->segments[3];
         if (!records_parse_number((struct records_span){text, strlen(text)}, INT32_MAX,
                                   &partition)) {
@@ -75,6 +90,8 @@ static void route(const struct sti_http_request *request)
 
     if (is_read) {
         records_read(request, (int32_t)partition);
+    } else if (strcmp(request->method, "GET") == 0) {
+        records_describe(request, (int32_t)partition);
     } else {
         records_produce(request, (int32_t)partition);
     }
@@ -93,6 +110,17 @@ static void on_closed(const struct sti_http_request *request)
 {
     if (records_state_of(request)->post != NULL) {
         records_produce_closed(request);
+    } else {
+        records_read_closed(request);
+    }
+}
+
+static void on_woken(const struct sti_http_request *request)
+{
+    if (records_state_of(request)->post != NULL) {
+        records_produce_continue(request);
+    } else {
+        records_read_woken(request);
     }
 }
 
@@ -101,27 +129,31 @@ static const struct sti_http handler = {.iface = STI_HTTP_IFACE,
                                         .request = route,
                                         .closed = on_closed,
                                         .expired = on_expired,
-                                        .woken = records_produce_continue,
-                                        .published = records_published,
-                                        .record = records_read_record,
-                                        .synced = records_read_synced,
-                                        .unsubscribed = records_read_failed};
+                                        .woken = on_woken,
+                                        .writable = records_read_writable,
+                                        .published = records_published};
 
 /* ---- work on other threads ------------------------------------------------------------------- */
+
+struct sti_request records_client_of(const struct sti_http_request *request)
+{
+    uint64_t now_us = sti_now_us(records_plugin_of(request)->host);
+
+    return (struct sti_request){.struct_size = sizeof(struct sti_request),
+                                .principal = request->principal,
+                                .client_id = "",
+                                .peer = request->peer,
+                                .listener = request->listener,
+                                .trace_id = "",
+                                .received_us = now_us,
+                                .deadline_us = now_us + REGISTRY_WAIT_US};
+}
 
 void records_call_begin(const struct sti_http_request *request, struct sti_request *client)
 {
     struct records_plugin *plugin = records_plugin_of(request);
-    uint64_t now_us = sti_now_us(plugin->host);
 
-    *client = (struct sti_request){.struct_size = sizeof *client,
-                                   .principal = request->principal,
-                                   .client_id = "",
-                                   .peer = request->peer,
-                                   .listener = request->listener,
-                                   .trace_id = "",
-                                   .received_us = now_us,
-                                   .deadline_us = now_us + REGISTRY_WAIT_US};
+    *client = records_client_of(request);
     request->hold(request);
 
     pthread_mutex_lock(&plugin->mu);

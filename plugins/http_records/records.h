@@ -1,7 +1,7 @@
 /* records.h -- what the files of http_records share.
  *
- * plugin.c routes a request to produce.c or read.c. request.c reads its parameters and media types,
- * and json_out.c writes responses. post.h has the steps of a POST.
+ * plugin.c routes a request to produce.c, reader.c or topics.c. request.c reads its parameters and media types,
+ * and json_out.c writes responses. post.h has the steps of a POST, and reads.h those of a read.
  *
  * Requests share only struct records_plugin.
  */
@@ -9,7 +9,9 @@
 #define STREAMIT_HTTP_RECORDS_H
 
 #include <pthread.h>
+#include <sys/queue.h>
 
+#include "streamit/alloc.h"
 #include "streamit/http.h"
 #include "streamit/serde.h"
 
@@ -22,7 +24,9 @@ struct records_conf {
     struct sti_option_strings headers, parameters;
 };
 
-/* sti_http_request.self. All but the count of calls is constant after `start`. */
+enum { RECORDS_BUCKETS = 256 };
+
+/* sti_http_request.self. The fields before `mu` are constant after `start`. */
 struct records_plugin {
     const struct sti_host *host;
     const struct records_conf *conf;
@@ -31,7 +35,9 @@ struct records_plugin {
 
     pthread_mutex_t mu;
     pthread_cond_t quiet;
-    size_t call_count; /* see records_call_begin */
+    size_t call_count;                                                /* see records_call_begin */
+    LIST_HEAD(records_pieces, records_piece) pieces[RECORDS_BUCKETS]; /* see decode.c */
+    size_t piece_bytes;
 };
 
 /* Borrowed text, which does not end with a zero. */
@@ -40,21 +46,11 @@ struct records_span {
     size_t len;
 };
 
-/* A GET, while it collects records. */
-struct records_read {
-    int32_t partition;
-    int64_t limit, count;
-    int64_t next_offset; /* after the last record of the response */
-    size_t bytes;        /* of the response so far */
-    bool is_synced;      /* it has seen all that was committed when the request arrived */
-    bool is_due;         /* wait_ms has passed */
-};
-
 /* sti_http_request.state */
 struct records_state {
     const char *response_type;
-    struct records_post *post; /* NULL unless it is a POST; see post.h */
-    struct records_read read;
+    struct records_post *post;     /* NULL unless it is a POST; see post.h */
+    struct records_reader *reader; /* NULL unless it reads records; see reads.h */
 };
 
 static inline struct records_state *records_state_of(const struct sti_http_request *request)
@@ -74,6 +70,8 @@ static inline const struct records_conf *records_conf_of(const struct sti_http_r
 
 /* ---- plugin.c ---- */
 
+/* The client of a request, for the broker and for streamit.serde. It points into the request. */
+struct sti_request records_client_of(const struct sti_http_request *request);
 /* Hold a request for work on another thread, such as a call of streamit.serde. The plugin's `stop`
  * waits for it. Call this inside a callback.
  * @param client  out: the request's client, for that interface; it points into the request */
@@ -81,7 +79,7 @@ void records_call_begin(const struct sti_http_request *request, struct sti_reque
 /* End that hold, which may free the request. Any thread. */
 void records_call_end(const struct sti_http_request *request);
 
-/* ---- produce.c and read.c: the slots of struct sti_http ---- */
+/* ---- produce.c, reader.c and topics.c: the slots of struct sti_http ---- */
 
 /* @param partition  that of the path, or STI_PARTITION_SPREAD if it has none */
 void records_produce(const struct sti_http_request *request, int32_t partition);
@@ -93,13 +91,15 @@ void records_produce_closed(const struct sti_http_request *request);
 /* Check the option `headers`. @return STI_OK; STI_E_CONFIG */
 int records_fields_check(const struct records_conf *conf, struct sti_err *err);
 
+/* @param partition  that of the path, or STI_PARTITION_ALL if it has none */
 void records_read(const struct sti_http_request *request, int32_t partition);
-void records_read_record(const struct sti_http_request *request, const char *topic,
-                         int32_t partition, const struct sti_record *record);
-void records_read_synced(const struct sti_http_request *request);
+void records_read_woken(const struct sti_http_request *request);
+void records_read_writable(const struct sti_http_request *request);
 void records_read_expired(const struct sti_http_request *request);
-void records_read_failed(const struct sti_http_request *request, int status,
-                         const struct sti_err *err);
+void records_read_closed(const struct sti_http_request *request);
+
+/* Respond to a GET for the topics, for one of them, or for its partitions. */
+void records_describe(const struct sti_http_request *request, int32_t partition);
 
 /* ---- request.c ---- */
 
@@ -137,6 +137,8 @@ enum records_format records_format_of(const char *content_type);
  * @param accept  the value of the header, or NULL
  * @return a constant, or NULL if the client accepts no JSON */
 const char *records_negotiate(const char *accept);
+/* The same among `offers`, which are in the order of our preference, and end with NULL. */
+const char *records_choose(const char *accept, const char *const *offers);
 
 /* Parse decimal digits, without a sign. @return false unless they are a number from 0 to `max` */
 bool records_parse_number(struct records_span text, int64_t max, int64_t *out);
@@ -150,20 +152,57 @@ bool records_number_parameter(const struct sti_http_request *request, const char
 
 /* ---- json_out.c ---- */
 
+/* Bytes that grow. It starts zeroed, and its owner frees `data`. */
+struct records_text {
+    char *data;
+    size_t len, capacity;
+    bool has_failed; /* memory has run out, so something is missing */
+};
+
+/* The slow part of records_reserve. */
+char *records_grow(struct records_text *out, size_t len);
+
+/* Make room for `len` more bytes. The caller adds to out->len. @return NULL without memory */
+static inline char *records_reserve(struct records_text *out, size_t len)
+{
+    return len < out->capacity - out->len ? out->data + out->len : records_grow(out, len);
+}
+
+static inline void records_put(struct records_text *out, const void *data, size_t len)
+{
+    char *to = records_reserve(out, len);
+    if (to != NULL) {
+        memcpy(to, data, len);
+        out->len += len;
+    }
+}
+
+/* Add JSON syntax, or other text that needs no escapes. */
+static inline void records_put_text(struct records_text *out, const char *text)
+{
+    records_put(out, text, strlen(text));
+}
+
+void records_put_number(struct records_text *out, int64_t number);
+/* Add a string. A byte that is not UTF-8, as in a message that quotes a request, becomes '?'. */
+void records_put_message(struct records_text *out, const char *text);
+/* Add a record as `streamit consume --format json` prints it if it has no schema.
+ * @param topic  a valid name
+ * @param error  why the record is not decoded; or NULL */
+void records_put_record(struct records_text *out, const char *topic, int32_t partition,
+                        const struct sti_record *record, const char *error);
+/* Add the members error_code and message for an error of the gateway, and close their object. */
+void records_put_error(struct records_text *out, const struct sti_err *err);
+
 /* Collects small pieces for sti_http_request.write. Set `request`, and leave the rest zero. */
 struct records_writer {
-    const struct sti_http_request *request; /* NULL: only count the bytes */
-    size_t total;                           /* all bytes so far */
-    bool is_full;                           /* the client has used its share of memory */
+    const struct sti_http_request *request;
     size_t len;
     char buffer[1024];
 };
 
 /* Add JSON syntax, numbers, or other text that needs no escapes: at most 255 bytes. */
 STI_PRINTF(2, 3) void records_write(struct records_writer *out, const char *fmt, ...);
-/* Add a record as `streamit consume --format json` prints it. */
-void records_write_record(struct records_writer *out, const char *topic, int32_t partition,
-                          const struct sti_record *record);
 /* Add a string that describes an error of the gateway. It begins with the name of the status, or
  * with OUTCOME_UNKNOWN if the record may be stored. */
 void records_write_reason(struct records_writer *out, const struct sti_err *err);

@@ -116,15 +116,21 @@ const char *records_negotiate(const char *accept)
                                          KAFKA_TYPE ".binary.v2+json",
                                          KAFKA_TYPE ".avro.v2+json",
                                          KAFKA_TYPE ".jsonschema.v2+json",
-                                         KAFKA_TYPE ".protobuf.v2+json"};
+                                         KAFKA_TYPE ".protobuf.v2+json",
+                                         NULL};
 
+    return records_choose(accept, offers);
+}
+
+const char *records_choose(const char *accept, const char *const *offers)
+{
     if (accept == NULL || accept[0] == '\0') {
         return offers[0];
     }
 
     const char *best = NULL;
     int best_quality = 0;
-    for (size_t i = 0; i < sizeof offers / sizeof *offers; i++) {
+    for (size_t i = 0; offers[i] != NULL; i++) {
         int quality = type_quality(accept, offers[i]);
         if (quality > best_quality) {
             best = offers[i];

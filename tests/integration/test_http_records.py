@@ -242,7 +242,8 @@ class Writes(RecordsCase):
             ("t/partitions/x", 400, "partition"),
             ("t/partitions/0?partition=0", 400, "partition"),
             *((name, 422, "topic name") for name in ("a%20b", "a%2Fb", "%FF", "%2E%2E", "a" * 250)),
-            ("t/records", 404, "no such path"),
+            ("t/record", 404, "no such path"),
+            ("t/records", 405, "POST"),
             ("t/partitions/0/records", 405, "POST"),
         ):
             with self.subTest(path=path):
@@ -301,7 +302,11 @@ class Reads(RecordsCase):
 
         self.cli(self.server, "topic", "delete-records", "t", "--before", 8)
         self.assertEqual(self.http.values("t"), (["d"], 9))
-        self.assertEqual(self.http.values("t", "offset=2"), (["d"], 9))
+        for offset in 0, 2:
+            gone = self.http.read("t", f"offset={offset}&wait_ms=10")
+            self.assert_error(gone, 410, f"the offsets {offset} to 7 of t-0 were deleted")
+            self.assertEqual(gone.json["next_offset"], 8)
+        self.assertEqual(self.http.values("t", "offset=8"), (["d"], 9))
 
     def test_a_long_poll_ends_with_a_record_a_deletion_or_a_shutdown(self):
         self.start()
