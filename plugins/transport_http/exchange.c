@@ -413,7 +413,8 @@ static enum MHD_Result respond(struct http_request *request)
 
     request->is_queued = true;
     count_response(request, status, is_stream ? 0 : body->len);
-    return httpd_send(&listener->http, request->connection, (unsigned)status, response);
+    return httpd_send(&listener->http, request->connection,
+                      request->is_refused_by_event ? MHD_HTTP_OK : (unsigned)status, response);
 }
 
 /* Tell a client that its request is incomplete. libmicrohttpd is about to close the connection

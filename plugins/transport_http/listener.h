@@ -169,9 +169,10 @@ struct http_request {
     struct httpd_head head; /* its strings belong to the connection */
     enum httpd_sender sender;
     struct buffer body;
-    size_t handler_bytes;   /* of `charge`; callbacks change it */
-    bool is_dispatched;     /* the handler has got it */
-    bool is_answered_early; /* the response does not wait for the body */
+    size_t handler_bytes;     /* of `charge`; callbacks change it */
+    bool is_dispatched;       /* the handler has got it */
+    bool is_answered_early;   /* the response does not wait for the body */
+    bool is_refused_by_event; /* the listener's error is sent as an event, with the status 200 */
     bool is_head;
     bool takes_chunks; /* it is not of HTTP/1.0 */
     bool is_queued;    /* libmicrohttpd has its response */

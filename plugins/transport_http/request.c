@@ -13,6 +13,8 @@ enum {
     DRAIN_TIMER_MS = 10          /* the longest timer of a listener that is stopping */
 };
 
+#define EVENT_STREAM "text/event-stream"
+
 /* The request whose callback runs on this thread, or NULL. */
 static _Thread_local const struct http_request *current;
 
@@ -75,6 +77,17 @@ static void body_put(struct http_request *request, const void *data, size_t len)
     request->charged_bytes += len;
 }
 
+/* It has no id, so the browser keeps its last one. @locks request->mu held */
+static void failure_event_put(struct http_request *request, int error_code, const char *message)
+{
+    static const char start[] = "retry: 1000\nevent: failure\ndata: ";
+
+    buffer_put(&request->response, start, strlen(start));
+    httpd_put_error(&request->response, error_code, message);
+    buffer_put8(&request->response, '\n');
+    header_put(request, MHD_HTTP_HEADER_CONTENT_TYPE, EVENT_STREAM);
+}
+
 /* Replace the body by an error. A stream can only break off. @locks request->mu held */
 static void error_put(struct http_request *request, int status, int error_code, const char *message)
 {
@@ -86,7 +99,12 @@ static void error_put(struct http_request *request, int status, int error_code, 
 
     free(request->response.data);
     request->response = (struct buffer){0};
-    httpd_put_error(&request->response, error_code, message);
+    if (request->is_refused_by_event) {
+        failure_event_put(request, error_code, message);
+    } else {
+        httpd_put_error(&request->response, error_code, message);
+        header_put(request, MHD_HTTP_HEADER_CONTENT_TYPE, "application/json");
+    }
 
     if (request->account != NULL) {
         pool_force(request->account, request->response.len);
@@ -94,7 +112,6 @@ static void error_put(struct http_request *request, int status, int error_code, 
         request->charged_bytes = request->body.len + request->response.len;
     }
 
-    header_put(request, MHD_HTTP_HEADER_CONTENT_TYPE, "application/json");
     request->status = status;
     settle_later(request);
 }
@@ -137,6 +154,13 @@ static void api_fail(const struct sti_http_request *api, int status, int error_c
     }
 }
 
+/* True for a request as the EventSource of a browser sends it. */
+static bool is_from_event_source(const struct sti_http_request *api)
+{
+    const char *accept = sti_http_header(api, "accept");
+    return accept != NULL && strcmp(accept, EVENT_STREAM) == 0 && strcmp(api->method, "GET") == 0;
+}
+
 void http_request_refuse(struct http_request *request, int status, const char *format, ...)
 {
     char message[512];
@@ -145,7 +169,15 @@ void http_request_refuse(struct http_request *request, int status, const char *f
     va_start(args, format);
     (void)vsnprintf(message, sizeof message, format, args);
     va_end(args);
-    api_fail(&request->api, status, 0, message);
+    if (!response_lock(request)) {
+        return;
+    }
+
+    /* An EventSource reconnects after a stream has ended, but gives up after any other status. */
+    bool may_pass = status == MHD_HTTP_TOO_MANY_REQUESTS || status == MHD_HTTP_SERVICE_UNAVAILABLE;
+    request->is_refused_by_event = may_pass && is_from_event_source(&request->api);
+    error_put(request, status, status, message);
+    pthread_mutex_unlock(&request->mu);
 }
 
 void http_request_refuse_for(struct http_request *request, const struct sti_err *err)

@@ -1,11 +1,8 @@
 #!/usr/bin/env tests/python
 """transport_http with the handler of the template and a probe: clients, logins, limits, reloads and web pages."""
 
-import base64
 import concurrent.futures
-import contextlib
 import http.client
-import http.server
 import json
 import os
 import re
@@ -17,78 +14,10 @@ import unittest
 
 import browser
 import harness
-from protocol_case import ProtocolCase
-from secured_node import PASSWORD
+from http_case import PLUGINS, HttpCase, basic, instances
+from web_site import Site
 
-PLUGINS = os.path.join(harness.BUILD, "tests", "plugins")
 CHROME = {"User-Agent": "Mozilla/5.0 (X11) AppleWebKit/537.36 (KHTML, like Gecko) Chrome/120.0"}
-
-
-def instances(options="", host="localhost", wait_ms=600000, probe=f"{PLUGINS}/http_probe.so"):
-    """The template behind the listener `api`, and the probe behind `probes`."""
-    listener = f'file = "transport_http.so"; host = "{host}"; port = 0; {options}'
-    return (
-        f'template: {{ file = "{PLUGINS}/template_http.so"; wait_ms = {wait_ms}; }};'
-        f'probe: {{ file = "{probe}"; }};'
-        f'api: {{ handler = "template"; {listener} }}; probes: {{ handler = "probe"; {listener} }};'
-    )
-
-
-def basic(user, password=PASSWORD):
-    return {"Authorization": "Basic " + base64.b64encode(f"{user}:{password}".encode()).decode()}
-
-
-class HttpCase(ProtocolCase):
-    def start(self, *args, sets=(), **kwargs):
-        self.server = self.node(config=self.configure(instances(*args, **kwargs)), sets=sets).start()
-        self.cli(self.server, "topic", "create", "t", "--partitions", 1)
-        return self.server
-
-    def port(self, path):
-        return int(self.server.listeners["api" if path.startswith("/topics") else "probes"].rpartition(":")[2])
-
-    def send(self, path, body=None, headers=(), method=None, tls=None, host="127.0.0.1"):
-        """Send a request on a new connection, and leave its response unread."""
-        if tls:
-            connection = http.client.HTTPSConnection(host, self.port(path), timeout=harness.WAIT_S, context=tls)
-        else:
-            connection = http.client.HTTPConnection(host, self.port(path), timeout=harness.WAIT_S)
-        self.addCleanup(connection.close)
-        connection.request(method or ("GET" if body is None else "POST"), path, body, dict(headers))
-        return connection
-
-    def read(self, connection):
-        response = connection.getresponse()
-        response.text = response.read().decode()
-        return response
-
-    def call(self, *args, **kwargs):
-        with contextlib.closing(self.send(*args, **kwargs)) as connection:
-            return self.read(connection)
-
-    def raw(self, data, path="/echo"):
-        client = socket.create_connection(("127.0.0.1", self.port(path)), harness.WAIT_S)
-        self.addCleanup(client.close)
-        client.sendall(data)
-        return client
-
-    def response_of(self, client):
-        response = http.client.HTTPResponse(client)
-        response.begin()
-        response.text = response.read().decode()
-        return response
-
-    def assert_refused(self, response, status, cause):
-        self.assertEqual((response.status, response.getheader("Content-Type")), (status, "application/json"))
-        error = json.loads(response.text)
-        self.assertEqual(error["error_code"], status)
-        self.assertIn(cause, error["message"])
-
-    def stored(self):
-        return self.cli(self.server, "consume", "t", "--from", "beginning", "--until-end").out.split()
-
-    def wait_connections(self, listener, count):
-        self.server.wait_metric(f'streamit_http_api_connections{{listener="{listener}"}}', count)
 
 
 class Requests(HttpCase):
@@ -408,17 +337,6 @@ class Hang(HttpCase):
         node.kill()
 
 
-class EmptyPage(http.server.BaseHTTPRequestHandler):
-    def do_GET(self):
-        self.send_response(200)
-        self.send_header("Content-Type", "text/html")
-        self.end_headers()
-        self.wfile.write(b"<meta name=referrer content=no-referrer><body>")
-
-    def log_message(self, *_):
-        pass
-
-
 ATTACKS = """(async url => {
     const loaded = (tag, more) => new Promise(end => document.body.append(
         Object.assign(document.createElement(tag), {onload: end, onerror: end}, more)));
@@ -440,11 +358,8 @@ ATTACKS = """(async url => {
 @unittest.skipUnless(browser.PROGRAM, "no Chromium here: apt-get install chromium-headless-shell")
 class WebPages(HttpCase):
     def test_only_a_configured_page_writes_and_reads(self):
-        site = http.server.ThreadingHTTPServer(("127.0.0.1", 0), EmptyPage)
-        threading.Thread(target=site.serve_forever, daemon=True).start()
-        self.addCleanup(site.server_close)
-        self.addCleanup(site.shutdown)
-        friend = f"http://friend.example:{site.server_port}"
+        site = self.enterContext(Site("<meta name=referrer content=no-referrer><body>"))
+        friend = f"http://friend.example:{site.port}"
         node = self.start(f'origins = ["{friend}"];', host="0.0.0.0")
         port = self.port("/topics")
         self.call("/topics/t", "secret")
@@ -459,7 +374,7 @@ class WebPages(HttpCase):
         for host in ("127.0.0.1", "streamit"):
             url, before = f"http://{host}:{port}/topics/t", responses("4xx")
             page = chromium.page()
-            page.open(f"http://evil.example:{site.server_port}/")
+            page.open(f"http://evil.example:{site.port}/")
             page.run(f"{ATTACKS}('{url}')")
             harness.until("all attacks are refused", lambda: responses("4xx") >= before + 9)
             page.run(f"location = '{url}'")

@@ -6,7 +6,7 @@ import shutil
 import socket
 
 import harness
-from test_http_listener import PLUGINS, HttpCase, basic
+from http_case import PLUGINS, HttpCase, basic
 
 STREAMER = f"{PLUGINS}/http_streamer.so"
 ENDLESS = "/count/1000000000000"
@@ -149,6 +149,24 @@ class Clients(StreamCase):
         quiet, deaf = self.stream("/listen"), self.stream(ENDLESS)
         self.assertEqual(node.stop(), 0)
         self.assertEqual(quiet.read(), b"")
+
+
+class Refusals(HttpCase):
+    def test_an_event_source_gets_a_passing_refusal_as_an_event(self):
+        node = self.start(sets=["node.drain_timeout_ms=4000"])
+        events = {"Accept": "text/event-stream"}
+        self.assert_refused(self.call("/hold", headers=events | {"Origin": "https://app.example"}), 403, "origins")
+
+        source = self.send("/hold", headers=events)
+        others = [self.send("/hold", "a body", events), self.send("/hold", headers={"Accept": "*/*"})]
+        harness.until("the requests are held", lambda: len(node.events("probe_held")) == 3)
+        self.assertEqual(node.stop(), 0)
+
+        response = self.read(source)
+        self.assertEqual((response.status, response.getheader("Content-Type")), (200, "text/event-stream"))
+        self.assertRegex(response.text, r'^retry: 1000\nevent: failure\ndata: {"error_code":503,.*stopping"}\n\n\Z')
+        for other in others:
+            self.assert_refused(self.read(other), 503, "stopping")
 
 
 class Logins(StreamCase):
