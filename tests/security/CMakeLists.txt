@@ -20,7 +20,8 @@ if(NOT transport_http IN_LIST STREAMIT_LEFT_OUT)
   streamit_test(security_http_listener_hang LABELS integration security release COMMAND test_http_listener.py Hang
     Load.test_waiting_and_slow_clients_hold_no_thread)
   streamit_test(security_http_streams LABELS integration security threads COMMAND test_http_streams.py Bytes Clients)
-  streamit_test(security_http_streams_logins LABELS integration security slow COMMAND test_http_streams.py Logins)
+  streamit_test(security_http_streams_logins LABELS integration security slow
+    COMMAND test_http_streams.py Logins Refusals)
   streamit_scripts(security http_hosts LABELS integration security)
   streamit_test(security_http_listener_browser LABELS integration security slow COMMAND test_http_listener.py WebPages)
 endif()
@@ -48,6 +49,8 @@ streamit_test(security_mqtt_session_limits_full LABELS integration security full
   COMMAND test_mqtt_session_limits.py Quotas Reports Writes FullDisk)
 streamit_scripts(security mqtt_devices LABELS integration security threads)
 streamit_scripts(security http_records LABELS integration security cluster kafka)
+streamit_test(security_http_page LABELS integration security slow COMMAND test_http_page.py Connections)
+streamit_test(security_http_page_access LABELS integration security slow COMMAND test_http_page.py Access)
 streamit_test(security_flood LABELS integration security COMMAND test_flood.py Quick)
 streamit_test(security_flood_complete LABELS integration security release full TIMEOUT 3600 COMMAND test_flood.py Complete)
 streamit_test(security_flood_backlog LABELS integration security full COMMAND test_flood_backlog.py)
