@@ -14,6 +14,8 @@ target_sources(raw_peer PRIVATE ../programs/cli/load_generator.c ../programs/cli
 streamit_bench_program(raw_kafka loads/librdkafka.c streamit_client PkgConfig::JANSSON rdkafka)
 target_sources(raw_kafka PRIVATE ../programs/cli/load_generator.c ../programs/cli/histogram.c)
 streamit_bench_program(raw_mqtt loads/mqtt.c)
+streamit_bench_program(raw_streams loads/streams.c)
+streamit_bench_program(raw_fan_out baselines/fan_out.c)
 streamit_bench_program(raw_delay loads/delay.c)
 streamit_bench_program(raw_replay loads/replay.c streamit_batch)
 streamit_bench_program(raw_paced baselines/paced.c PkgConfig::ISAL)
