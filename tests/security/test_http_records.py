@@ -156,6 +156,38 @@ class Cluster(SecuredNodeCase, cluster.ClusterCase):
             self.assertEqual(writer.refused & set(stored), set())
         self.assertEqual(self.connect(other).values("t", "limit=10000"), (stored, len(stored)))
 
+    def test_a_cursor_continues_through_another_node_after_a_kill(self):
+        self.start()
+        self.create("wide", partitions=6, replication=3)
+        self.admin.call("AddAcls", acls=[rule("User:eve", "read", "topic", "wide")])
+        killed, second, third = self.brokers[3], self.brokers[1], self.brokers[2]
+        for node in self.nodes:
+            harness.until("the node has the rule", lambda: self.connect(node).page("wide").status == 200)
+
+        def write(name):
+            records = [{"value": f"{name}{i}", "partition": i % 6} for i in range(60)]
+            client = self.connect(second, ("admin", PASSWORD))
+            response = client.post_records("wide", records)
+            self.assertEqual({result["error"] for result in response.json["offsets"]}, {None}, response)
+            return {json.dumps(record["value"]) for record in records}
+
+        lost, kept = (self.connect(node).stream("wide", start="beginning") for node in (killed, third))
+        written = write("before")
+        page = self.connect(killed).page("wide", limit=25).json
+        streamed = lost.records(25)
+        killed.kill()
+        written |= write("after")
+
+        # A retry during the failover may have stored a record twice.
+        stored = self.connect(second).pages("wide")[0]
+        self.assertEqual({record["value"] for record in stored}, written)
+        for records in (
+            page["records"] + self.connect(third).pages("wide", cursor=page["cursor"], limit=25)[0],
+            streamed + self.connect(second).stream("wide", lost.last_id).records(len(stored) - 25),
+            kept.records(len(stored)),
+        ):
+            self.assertEqual(*(sorted(each, key=lambda record: record["partition"]) for each in (records, stored)))
+
     def test_an_unknown_outcome_and_a_stuck_partition(self):
         self.start()
         self.create("wide", partitions=3, replication=1)
