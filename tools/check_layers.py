@@ -143,6 +143,7 @@ EXCEPTIONS = {
     "tests/fuzz/fuzz_console.c": {"plugins/*"},  # it calls the queries without HTTP
     "tests/fuzz/fuzz_properties.c": {"plugins/*"},  # it calls the parser of a line directly
     "tests/fuzz/fuzz_http_listener.c": {"plugins/*"},  # it calls the checks of origin and host directly
+    "tests/fuzz/fuzz_http_reads.c": {"plugins/*"},  # it calls the parsers of queries and cursors directly
     "tests/fuzz/fuzz_http_records.c": {"plugins/*"},  # it also calls the JSON scanner directly
     "tests/fuzz/fuzz_mqtt.c": {"programs/conformance", "plugins/*"},  # for the listener in memory, and the options
 }

@@ -70,6 +70,7 @@ streamit_fuzzer(http_records LINK http_records_linked PkgConfig::JANSSON PkgConf
 if(NOT transport_http IN_LIST STREAMIT_LEFT_OUT)
   streamit_fuzzer(http_listener LINK transport_http_code PkgConfig::JANSSON)
 endif()
+streamit_fuzzer(http_reads LINK http_records_linked PkgConfig::JANSSON PkgConfig::NETTLE INCLUDE "${PROJECT_SOURCE_DIR}")
 streamit_fuzzer(schema_registry LINK schema_registry_world)
 streamit_fuzzer(wire LINK grpc_services)
 streamit_fuzzer(http2 LINK lib_http2)

@@ -15,6 +15,7 @@
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 
 #include "streamit/plugin.h"
 
@@ -36,6 +37,19 @@ static inline uint8_t fuzz_byte(const uint8_t **data, size_t *len)
     }
     --*len;
     return *(*data)++;
+}
+
+/* Consume a line of the input. @return its text, which the caller frees */
+static inline char *fuzz_line(const uint8_t **data, size_t *len)
+{
+    const uint8_t *end = memchr(*data, '\n', *len);
+    size_t line_len = end != NULL ? (size_t)(end - *data) : *len;
+
+    char *line = strndup((const char *)*data, line_len);
+    FUZZ_EXPECT(line != NULL);
+    *data += line_len + (end != NULL);
+    *len -= line_len + (end != NULL);
+    return line;
 }
 
 /* ---- folder.c */
