@@ -109,18 +109,21 @@ def many_cpu_us(node: harness.Node, body: str) -> float:
         return (measure.cpu_s(node.process.pid) - before) / MANY_POSTS * 1e6
 
 
-def many(figures: report.Report, nodes: list[harness.Node]) -> None:
-    """The orders have about 100 bytes, and a key."""
-    records = [
+def orders() -> list[dict[str, object]]:
+    """Records of about 100 bytes, with a key."""
+    return [
         {"key": f"user-{i}", "value": {"id": i, "item": f"item-{i % 97}", "total": i / 4, "note": "x" * 48}}
         for i in range(MANY)
     ]
+
+
+def many(figures: report.Report, nodes: list[harness.Node]) -> None:
     for node in nodes:
         with registry_case.Api(node) as registry:
             registry.register("other-value", '"string"')
 
     for name, separators in ("compact", (",", ":")), ("with spaces", None):
-        body = json.dumps({"records": records}, separators=separators)
+        body = json.dumps({"records": orders()}, separators=separators)
         rounds = [[many_cpu_us(node, body) for node in nodes] for _ in range(MANY_ROUNDS)]
         figures.add(f"CPU, {name}", statistics.median(new for new, _ in rounds), "us")
         figures.add("ratio to the other build", statistics.median(new / old for new, old in rounds))
