@@ -1,7 +1,8 @@
 /* records.h -- what the files of http_records share.
  *
- * plugin.c routes a request to produce.c, reader.c or topics.c. request.c reads its parameters and media types,
- * and json_out.c writes responses. post.h has the steps of a POST, and reads.h those of a read.
+ * plugin.c routes a request to produce.c, reader.c or topics.c. request.c reads its parameters and
+ * media types, and json_out.c writes responses. post.h has the steps of a POST, and reads.h those
+ * of a read.
  *
  * Requests share only struct records_plugin.
  */
