@@ -38,8 +38,10 @@ def start(stack: contextlib.ExitStack, folder: str, name: str, build: str) -> ha
     return node
 
 
-def cpu_s(pid: int) -> float:
+def cpu_s(node: harness.Node) -> float:
     """The CPU time of a node and its running children."""
+    assert node.process
+    pid = node.process.pid
     children = [
         int(child) for path in glob.glob(f"/proc/{pid}/task/*/children") for child in harness.read(path).split()
     ]
@@ -50,11 +52,11 @@ def read_cpu_us(node: harness.Node, path: str, reads: int) -> float:
     with contextlib.closing(http_records.Client(node)) as client:
         assert len(client.get(path).json["records"]) == RECORDS, "records are missing"
 
-        before = cpu_s(node.process.pid)
+        before = cpu_s(node)
         for _ in range(reads):
             body = client.send("GET", path).connection.getresponse().read()
             assert body.count(b'"offset":') == RECORDS, "records are missing"
-        return (cpu_s(node.process.pid) - before) / reads * 1e6
+        return (cpu_s(node) - before) / reads * 1e6
 
 
 def main() -> None:
