@@ -66,7 +66,7 @@ endif()
 streamit_fuzzer(offset_header SOURCES "${PROJECT_SOURCE_DIR}/broker/requests/offset_header.c" LINK streamit_batch INCLUDE "${PROJECT_SOURCE_DIR}")
 streamit_fuzzer(mqtt LINK mqtt_linked SOURCES mqtt_node.c
   "${PROJECT_SOURCE_DIR}/programs/conformance/protocol/memory_listener.c" INCLUDE "${PROJECT_SOURCE_DIR}")
-streamit_fuzzer(http_records LINK http_records_linked PkgConfig::JANSSON PkgConfig::NETTLE INCLUDE "${PROJECT_SOURCE_DIR}")
+streamit_fuzzer(http_records LINK http_records_linked PkgConfig::JANSSON PkgConfig::ZLIB INCLUDE "${PROJECT_SOURCE_DIR}")
 if(NOT transport_http IN_LIST STREAMIT_LEFT_OUT)
   streamit_fuzzer(http_listener LINK transport_http_code PkgConfig::JANSSON)
 endif()
