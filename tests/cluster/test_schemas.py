@@ -1,12 +1,14 @@
 #!/usr/bin/env tests/python
 """The plugin schema_registry on three nodes: races, a killed leader, compaction, and no leader at all."""
 
+import contextlib
 import http.client
 import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import harness
+import http_records
 import kafka_wire
 from cluster import ClusterCase
 from kafka_wire import Error
@@ -17,11 +19,12 @@ COMPACT_AT_ONCE = ["segment.bytes=16384", "min.cleanable.dirty.ratio=0.01", "del
 
 
 class Registry(ClusterCase):
-    def begin(self, options=""):
+    def begin(self, options="", more=lambda host: ""):
         cluster = self.cluster(sets=["broker.compaction_interval_ms=50"])
         for node in self.nodes:
             listener = f'host = "{node.host}"; port = 0;'
-            node.config = harness.with_plugins(self.folder, instances(options, listener), node.config)
+            plugins = instances(options, listener) + more(host=node.host)
+            node.config = harness.with_plugins(self.folder, plugins, node.config)
         cluster.start().wait_formed()
         cluster.wait_voters()
 
@@ -63,6 +66,25 @@ class Registry(ClusterCase):
         # It does not keep a node in the cluster.
         self.cli(cluster.servers, "node", "remove", 3)
         harness.until("the node has no replica", lambda: replicas() == 2)
+
+    def test_every_node_encodes_posted_json_with_a_new_schema(self):
+        cluster = self.begin(more=http_records.instances)
+        self.cli(cluster.servers, "topic", "create", "t", "--partitions", 1, "--replication", 3)
+        cluster.wait_in_sync("t")
+        clients = [self.enterContext(contextlib.closing(http_records.Client(node))) for node in self.nodes]
+
+        def statuses(body):
+            return {client.post("t", body, content_type="application/json").status for client in clients}
+
+        harness.until("there is no subject", lambda: statuses('"text"') == {200})
+        self.patiently(cluster[1], "POST", "/subjects/t-value/versions", {"schema": record(n="int")})
+        self.assertIn(clients[0].post("t", '"text"', content_type="application/json").status, (422, 503))
+        harness.until("all nodes refuse other JSON", lambda: statuses('"text"') == {422})
+        harness.until("all nodes encode", lambda: statuses('{"n": 1}') == {200})
+
+        lines = self.cli(cluster.servers, "consume", "t", "--until-end", "--format", "json").out.splitlines()
+        encoded = [line for line in lines if '"text\\"' not in line]
+        self.assertTrue(len(encoded) >= 3 and all('"value":{"n":1}' in line for line in encoded), lines)
 
     def test_no_node_lets_a_mirror_add_to_the_schemas(self):
         cluster = self.begin()

@@ -15,6 +15,7 @@ streamit_test(integration_console LABELS integration COMMAND test_console.py Dat
 streamit_test(integration_console_browser LABELS integration COMMAND test_console.py Page OfACluster)
 streamit_test(integration_console_schemas LABELS integration COMMAND test_console_schemas.py)
 streamit_scripts(integration client client_transactions flow forwarding grpc_streams hostile limits reload roundtrip scrapes validators LABELS integration threads)
+streamit_scripts(integration http_encoding LABELS integration threads)
 streamit_scripts(integration http_records schema_identity schema_registry serde LABELS integration threads)
 streamit_test(integration_schema_references LABELS integration COMMAND test_schema_registry.py
   Schemas.test_deletions_and_references Rights.test_a_subject_has_the_rights_of_its_topic)

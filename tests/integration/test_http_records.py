@@ -2,11 +2,13 @@
 """The plugin http_records on one node without logins, and the examples of its guide."""
 
 import base64
+import gzip
 import json
 import os
 import re
 import socket
 import subprocess
+import time
 
 import grpc_client
 import guides
@@ -106,6 +108,156 @@ class Writes(RecordsCase):
             for records in [{"value": 1}], []:
                 self.assertEqual(self.http.post_records("t", records, accept=accept).headers["Content-Type"], chosen)
 
+    def test_headers_and_timestamps_in_an_envelope(self):
+        self.start()
+        headers = [{"key": "é😀", "value": "bm9ydGg="}, {"name": "a", "value": "YQ"}, {"key": "a", "value": None}]
+        then = int(time.time() * 1000) - HOUR_MS
+        records = [
+            {"value": "YQ", "headers": headers, "timestamp": then},
+            {"value": "YWI", "headers": None, "timestamp": None},
+            {"value": "", "headers": [{"key": "", "value": ""}]},
+        ]
+        self.assertEqual(self.http.post_records("t", records, BINARY, traceparent="00-1").status, 200)
+
+        trace, stored = (b"traceparent", b"00-1"), self.stored()
+        self.assertEqual(
+            [(record.value, record.headers) for record in stored],
+            [
+                (b"a", [trace, ("é😀".encode(), b"north"), (b"a", b"a"), (b"a", None)]),
+                (b"ab", [trace]),
+                (b"", [trace, (b"", b"")]),
+            ],
+        )
+        self.assertEqual(stored[0].timestamp, then)
+        self.assertGreater(stored[1].timestamp, then + HOUR_MS // 2)
+
+    def test_only_listed_fields_of_a_request_become_headers(self):
+        self.start('headers = ["X-Event-Kind"]; parameters = ["shop", "keys"];')
+        event = {"CE-Type": "shop.order", "ce-source": "/till%204%20%E2%82%AC%2541%", "ce-id": r'"a \"b\""'}
+        others = {"x-event-kind": "deleted", "cookie": "login=secret", "x-forwarded-access-token": "secret"}
+        self.assertEqual(self.http.post("t?token=secret&shop=a%00&keys=1&key=k", b"x", **event, **others).status, 200)
+
+        (record,) = self.stored()
+        expected = {"ce_type": "shop.order", "ce_source": "/till 4 €%41%", "ce_id": 'a "b"'}
+        expected |= {"x-event-kind": "deleted", "shop": "a\0", "keys": "1"}
+        self.assertEqual(record.headers, [(name.encode(), value.encode()) for name, value in expected.items()])
+        self.assertEqual(record.key, b"k")
+        self.assert_error(self.http.post("t", b"x", ce_id="%C0%A0"), 400, "ce-id")
+
+        for name in "Authorization", "x-*", "":
+            config = harness.with_plugins(self.folder, http_records.instances(f'headers = ["{name}"];'))
+            self.assertIn("headers: ", self.daemon("--config", config, "--check").err)
+
+    def test_a_key_does_not_depend_on_its_spelling(self):
+        self.start()
+        spellings = {
+            '"Zürich 😀"': (r'"Z\u00fcrich \ud83d\ude00"', r'"Z\u00FCrich\u0020\uD83D\uDE00"'),
+            '{"R&D":["eu/de"]}': (r'{ "R\u0026D" : [ "eu\/de" ] }',),
+            r'"\"\\\n\u001F\u0000"': (r'"\u0022\u005c\u000a\u001f\u0000"',),
+            r'"\uD800A\uDC00"': (r'"\ud800\u0041\udc00"',),
+        }
+        pairs = [(key, other) for key, others in spellings.items() for other in (key, *others)]
+        body = '{"records":[%s]}' % ",".join(f'{{"key":{other},"value":1}}' for _, other in pairs)
+        self.assertEqual(self.http.post("t", body.encode(), content_type=JSON).status, 200)
+        self.assertEqual([record.key.decode() for record in self.stored()], [key for key, _ in pairs])
+
+    def test_json_lines(self):
+        self.start("records_max = 100;", "max_message_bytes = 10000;")
+
+        def post(body, path="t", **headers):
+            return self.http.post(path, body, content_type="application/x-ndjson", **headers)
+
+        self.assert_error(post(b'1\n\n{"a":\n2}'), 422, "line 3 is not valid JSON")
+        self.assert_error(post(b"1 2"), 422, "line 1")
+        self.assert_error(post(b" \n"), 422, "empty")
+        self.assert_error(post(b"1\n" * 101), 413, "records_max")
+        self.assert_error(post(b"1\n" * 100, ce_id="x" * 200), 413, "each record gets")
+
+        response = post(b'\xef\xbb\xbf{"a": 0.10}\r\n\r\n  null \n"b"', "t?key=k")
+        self.assertEqual([result["offset"] for result in response.json["offsets"]], [0, 1, 2])
+        self.assertEqual(
+            [(record.key, record.value) for record in self.stored()],
+            [(b"k", b'{"a": 0.10}'), (b"k", b"null"), (b"k", b'"b"')],
+        )
+
+    def test_gzip(self):
+        self.start(listener="max_message_bytes = 100000;")
+
+        def post(body, **headers):
+            return self.http.post("t", body, content_encoding="gzip", **headers)
+
+        whole = gzip.compress(b"hello")
+        bomb = gzip.compress(bytes(50000000))
+        for body in gzip.compress(bytes(100001)), bomb, bomb[:-4] + bytes(4), gzip.compress(bytes(60000)) * 2:
+            self.assert_error(post(body), 413, "plugins.transport_http.max_message_bytes")
+        for body in b"", b"hello", whole[:-1], whole + b"x", whole[:-8] + bytes(8):
+            self.assert_error(post(body), 400, "gzip")
+        self.assert_error(self.http.post("t", gzip.compress(whole), content_encoding="gzip, gzip"), 415, "once")
+
+        post(gzip.compress(bytes(100000)))
+        post(gzip.compress(b""))
+        post(whole + gzip.compress(b" again"))
+        post(gzip.compress(json.dumps({"records": [{"value": i} for i in range(100)]}).encode()), content_type=JSON)
+        expected = [bytes(100000), b"", b"hello again", *(b"%d" % i for i in range(100))]
+        self.assertEqual([record.value for record in self.stored()], expected)
+
+    def test_a_decompressed_body_is_charged_to_its_client(self):
+        self.start(listener='memory_bytes_max = "2M";')
+        body = gzip.compress(b'{"records":[{"value":1}]}' + b" " * 4000000)
+
+        def post():
+            return self.http.post("t", body, content_type=JSON, content_encoding="gzip")
+
+        def used():
+            usage = self.server.metrics()
+            return sum(value for name, value in usage.items() if "resource_used" in name and "transport_http" in name)
+
+        # A request that is larger than the memory is served only while a quarter of the memory is free.
+        host, _, port = http_records.address(self.server).rpartition(":")
+        with socket.create_connection((host, port), harness.WAIT_S) as other:
+            other.sendall(b"POST /topics/t HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1999999\r\n\r\n")
+            other.sendall(bytes(1900000))
+            harness.until("the other body is charged", lambda: used() >= 1900000)
+            self.assert_error(post(), 429, "memory_bytes_max")
+
+        harness.until("the memory is free", lambda: used() < 1000)
+        self.assertEqual(post().status, 200)
+        harness.until("that memory is free too", lambda: used() < 1000)
+
+    def test_a_stored_record_gets_its_response_whatever_the_size_of_the_head(self):
+        self.start()
+        first = b"POST /topics/t HTTP/1.1\r\nHost: localhost\r\n"
+
+        def status_of(address, request):
+            host, _, port = address.rpartition(":")
+            with socket.create_connection((host, port), harness.WAIT_S) as client:
+                client.sendall(request)
+                return int(client.recv(100)[9:12])
+
+        def request(headers):
+            return first + headers + b"Content-Length: 2\r\n\r\nhi"
+
+        chunks = first + b"Transfer-Encoding: chunked\r\n\r\n2\r\nhi\r\n0\r\n"
+        kinds = (
+            (lambda size: request(b"Cookie: login=%s\r\n" % (b"x" * size)), 10000, 17000),
+            (lambda size: request(b"X-Token: %s\r\n" % (b"x" * size)), 24000, 33000),
+            (lambda size: request(b"Cookie: %s\r\n" % (b"a=1;" * (size // 64))), 9000, 32000),
+            (lambda size: request(b"Cookie: a=%s\r\n" % (b"x" * size)) + first + b"X: " + b"x" * 20000, 10000, 17000),
+            (lambda size: chunks + b"X: %s\r\n\r\n" % (b"x" * size), 10000, 33000),
+        )
+
+        statuses = []
+        for make, allowed, most in kinds:
+            sizes = [*range(7800, 8100, 40), *range(allowed, most, 97)]
+            found = [status_of(http_records.address(self.server), make(size)) for size in sizes]
+            self.assertEqual((found, set(found)), (sorted(found), {200, 431}))
+            self.assertGreater(sizes[found.index(431)], allowed)
+            statuses += found
+        self.assertEqual(self.grpc.end("t", 0), statuses.count(200))
+
+        page = b"GET /ready HTTP/1.1\r\nHost: localhost\r\nCookie: a=%s\r\n\r\n"
+        self.assertEqual([status_of(self.server.http, page % (b"x" * size)) for size in (10000, 12000)], [200, 431])
+
     def test_partitions(self):
         self.start()
         self.grpc.create("wide", partitions=4)
@@ -198,18 +350,24 @@ class Writes(RecordsCase):
             (b'{"value":"\\x"}', "escape"),
             (b'{"value":"\\u12"}', "hexadecimal"),
             (b'{"value":' + b"[" * 50000, "nesting"),
-            (b'{"value":1}]} {', "the end of the body"),
+            (b'{"value":1}]} {', "expected the end"),
             (b"5", "records[1]: expected an object"),
             (b"{}", 'records[1]: "value" is missing'),
             (b'{"value":1,"value":2}', "twice"),
-            (b'{"value":1,"headers":[]}', 'unknown member "headers"'),
+            (b'{"value":1,"topic":"t"}', 'unknown member "topic"'),
+            (b'{"value":1,"headers":{}}', '"headers" must be an array'),
+            (b'{"value":1,"headers":[{"value":""}]}', 'records[1]: headers[0]: a header needs one "key"'),
+            (b'{"value":1,"headers":[{"key":"a","name":"b"}]}', 'one "key"'),
+            (b'{"value":1,"headers":[{"key":5}]}', "must be a string"),
+            (b'{"value":1,"headers":[{"key":"a","value":"a b"}]}', "Base64"),
+            *((b'{"value":1,"timestamp":%s}' % t, '"timestamp"') for t in (b"0", b"-1", b"1.5", b'"1"', b"9" * 20)),
             *((b'{"value":1,"partition":%s}' % p, '"partition"') for p in (b"-1", b"0.5", b'"0"', b"4294967296")),
         ):
             with self.subTest(record=record[:40]):
                 body = b'{"records":[{"value":""},%s]}' % record
                 self.assert_error(self.http.post("t", body, content_type=JSON), 422, cause)
 
-        for text in "!!!!", "YQ", "YQ=", "Y Q==", "YQ==YQ==", "====", "-_-_", "é", 5, {}:
+        for text in "!!!!", "Y", "YQ=", "Y Q==", "YQ==YQ==", "====", "-_-_", "é", 5, {}:
             with self.subTest(text=text):
                 response = self.http.post_records("t", [{"value": "YQ=="}, {"value": text}], BINARY)
                 self.assert_error(response, 422, 'records[1]: "value" is not a string in Base64')
@@ -227,16 +385,17 @@ class Writes(RecordsCase):
 
         self.assert_error(self.http.post_records("t", one * 4), 413, "records_max is 3")
         self.assert_error(self.http.post_records("t/partitions/0", [{"value": 1, "partition": 1}]), 422, "the path")
-        self.assert_error(self.http.post_records("t", one, "application/vnd.kafka.avro.v2+json"), 415, "avro")
+        self.assert_error(self.http.post_records("t", one, "application/vnd.kafka.xml.v2+json"), 415, "xml")
         self.assert_error(self.http.post_records("t", one, accept="text/html, */*;q=0"), 406, "Accept")
         self.assert_error(self.http.post_records("t?key=k", one), 400, '"key"')
         self.assert_error(self.http.post_records("none", one), 404, "none", 40401)
         self.assert_error(self.http.post_records("t/partitions/1", one), 404, "partition", 40402)
-        self.assert_error(self.http.post("t", b"x", content_encoding="gzip"), 415, "gzip")
+        self.assert_error(self.http.post("t", b"x", content_encoding="br"), 415, "br")
         self.assert_error(self.connect().post("t", bytes(100001)), 413, "")
 
         for path, status, cause in (
             ("t?kye=k", 400, '"kye"; this request takes key, partition'),
+            *((f"t?{name}=1", 400, name) for name in ("Key", "keys", "ky", "prtition", "partitoin", "parxition")),
             ("t?key=a&key=b", 400, "twice"),
             *((f"t?partition={text}", 400, "partition") for text in ("", "-1", "x", "0%00", "2147483648")),
             ("t/partitions/x", 400, "partition"),

@@ -17,6 +17,7 @@ from grpc_client import pb
 from registry_case import Api, instances, record
 from schema_registry import Registry, framed
 from secured_node import SecuredNodeCase, rule
+from serde_workers import workers
 
 ORDER = record("Order", id="long", note="string")
 
@@ -30,15 +31,6 @@ def long(number):
 
 def order(schema_id, number, note=b""):
     return framed(schema_id, long(number) + long(len(note)) + note)
-
-
-def workers(node):
-    found = []
-    for path in glob.glob(f"/proc/{node.process.pid}/task/*/children"):
-        with contextlib.suppress(OSError):  # the thread or the child has ended
-            pids = harness.read(path).split()
-            found += [int(pid) for pid in pids if harness.read(f"/proc/{int(pid)}/comm") == b"serde_worker\n"]
-    return found
 
 
 class SerdeCase(ConsoleRequests, harness.TestCase):
