@@ -1,6 +1,8 @@
 #!/usr/bin/env tests/python
 """The plugin http_records reads whole topics on one node: as pages with a cursor, and as server-sent events."""
 
+import contextlib
+import http.client
 import json
 import os
 
@@ -306,6 +308,23 @@ class Streams(ReadCase):
         self.cli(self.server, "topic", "alter", "t", "--partitions", 2)
         self.produce(1, "other", "wanted")
         self.assertEqual(places(stream.records(1)), {1: [1]})
+
+    def test_a_reload_ends_a_busy_stream_and_its_id_continues(self):
+        self.start(1)
+        for _ in range(10):
+            self.produce(0, *["x" * 1000] * 500)
+        stream = self.stream(start="beginning", filter="xxx")
+        records = stream.records(1)
+
+        harness.with_plugins(self.folder, http_records.instances("records_max = 7;", "stall_timeout_ms = 0;"))
+        self.assertRegex(self.cli(self.server, "reload").out, r"(?m)^http_records +replaced")
+        with contextlib.suppress(http.client.IncompleteRead, ConnectionError):
+            for event in stream:
+                records += [event.json] if event.kind == "message" else []
+
+        self.server.listeners["transport_http"] = self.server.events("listening", handler="http_records")[-1]["address"]
+        records += self.stream(stream.last_id, filter="xxx").records(5000 - len(records))
+        self.assertEqual(places(records), {0: list(range(5000))})
 
     def test_a_slow_reader_misses_nothing(self):
         self.start(2)
