@@ -259,19 +259,6 @@ static void check_response(const char *text, size_t len)
 
 /* ---- the request ----------------------------------------------------------------------------- */
 
-/* Consume a line, as an allocation of its own. */
-static char *take_line(const uint8_t **data, size_t *len)
-{
-    const uint8_t *end = memchr(*data, '\n', *len);
-    size_t line_len = end != NULL ? (size_t)(end - *data) : *len;
-
-    char *line = strndup((const char *)*data, line_len);
-    FUZZ_EXPECT(line != NULL);
-    *data += line_len + (end != NULL);
-    *len -= line_len + (end != NULL);
-    return line;
-}
-
 static void split_fields(char *rest, const char *separator, const char *equals,
                          struct sti_http_field *fields, size_t *count)
 {
@@ -353,9 +340,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
         return 0;
     }
 
-    char *target = take_line(&data, &len);
-    char *type = take_line(&data, &len);
-    char *accept = take_line(&data, &len), *others = accept;
+    char *target = fuzz_line(&data, &len);
+    char *type = fuzz_line(&data, &len);
+    char *accept = fuzz_line(&data, &len), *others = accept;
     char *body = calloc(1, len + 1);
     FUZZ_EXPECT(body != NULL);
     memcpy(body, data, len);
