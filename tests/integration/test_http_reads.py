@@ -260,6 +260,19 @@ class Gaps(ReadCase):
         self.assert_error(self.http.page("t", cursor=cursor), 410, "the offsets 0 to 0 of t-0 were deleted")
         self.assert_error(self.http.read("t", "offset=0"), 410, "next_offset")
 
+    def test_compaction_is_no_gap(self):
+        self.start(1, sets=["broker.compaction_interval_ms=20"])
+        settings = {"cleanup.policy": "compact", "segment.bytes": "16384", "min.cleanable.dirty.ratio": "0.01"}
+        self.grpc.create("state", config=settings)
+        cursor = self.http.pages("state")[1]
+        for _ in range(20):
+            self.produce(0, Record(b"x" * 5000, b"key"), topic="state")
+        harness.until("old values are removed", lambda: self.http.pages("state")[0][0]["offset"] > 10)
+
+        for query in {}, {"filter": "xxx"}:
+            self.assertEqual(self.http.pages("state", cursor=cursor, **query)[0][-1]["offset"], 19)
+        self.assertEqual(self.http.values("state", "offset=0")[1], 20)
+
     def test_a_topic_that_is_created_again(self):
         self.start()
         self.produce(0, "old")
