@@ -206,6 +206,11 @@ SERVICES = {
         "http_posts.py",
         "wrk posts single records of 100 B. A figure is a median of 3 rounds.",
     ),
+    "http_streams": (
+        "Event streams over HTTP",
+        "http_streams.py",
+        "Records have 100 B, in 12 partitions. The bare server only copies bytes. A figure is a median of 3 rounds.",
+    ),
     "http_forwarder": (
         "Records to a URL or a command",
         "http_forwarder.py",
