@@ -75,8 +75,11 @@ class Records(Saving, harness.TestCase):
         self.create("t-key", "key.json", b'{"type": "string"}')
         self.create("t-value", "value.json", b'{"type": "object"}')
         self.produce(b'17:{"a":1}\nabc:{}', "--key-separator", ":")
-        self.assertIn("type object", self.produce(rb'{"value":"{\"a\":1}"}', "--format", "json", status=1).err)
-        self.assertEqual(self.stored(), [("17", {"a": 1}), ("abc", {})])
+        self.assertIn("type object", self.produce(b'{"value":"text"}', "--format", "json", status=1).err)
+
+        # `consume` prints JSON that has no schema as a string, and that is not quoted twice.
+        self.produce(rb'{"value":"{\"a\":2}"}', "--format", "json")
+        self.assertEqual(self.stored(), [("17", {"a": 1}), ("abc", {}), (None, {"a": 2})])
 
     def test_a_password_in_the_name_of_a_server(self):
         result = self.cli("admin:hunter2@" + self.host.server, "topic", "list", status=None)
