@@ -18,6 +18,7 @@ set(STREAMIT_QUICK_TESTS
   security_mqtt               # devices with MQTT
   security_mqtt_sessions      # and their stored sessions
   kafka_forwarder_records     # a site forwards to its centre
+  integration_forwarder_http  # records go to a URL
   cluster_failover            # replication, and kill -9 of a leader
   chaos_lost_acks             # no loss and no duplicate under random faults
   cluster_tiering             # tiered storage, and a restore from the store alone

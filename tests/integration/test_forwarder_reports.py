@@ -58,6 +58,18 @@ class Reports(harness.TestCase):
         self.assertEqual(self.receiver.wait_values(2), [1, 3])
         harness.until(lambda: f"no finding: {self.findings()}", lambda: not self.findings())
 
+    def test_a_forwarder_that_is_removed_raises_no_alert(self):
+        self.start(lambda request: 400, topics="orders|absent")
+        self.produce(1)
+        self.wait_finding("forwarder_record_refused", "orders-0")
+        self.wait_finding("forwarder_topic_missing", "absent")
+
+        harness.with_plugins(self.folder, "")
+        self.cli(self.broker, "reload")
+        harness.until(lambda: f"no finding: {self.findings()}", lambda: not self.findings())
+        for gauge in "stopped_partitions", "missing_topics", "waiting_records":
+            harness.until(f"{gauge} is 0", lambda name=gauge: self.broker.metric(f"streamit_forwarder_{name}", 0) == 0)
+
     def test_dead_letters_are_shown(self):
         def commits():
             rows = self.cli(self.broker, "group", "describe", GROUP, "--json").json["partitions"]

@@ -112,14 +112,16 @@ class MetricsCase(harness.TestCase):
 
 
 def live_families(case):
+    away = f"127.0.0.1:{harness.reserve_port()}"
     config = case.config(
         "  metrics_log: { };\n  peer_sim: { };\n  metadata_raft: { };\n  replication_isr: { };\n"
         f'  lines: {{ file = "{harness.BUILD}/tests/plugins/template_protocol.so"; }};\n'
         '  transport_tcp: { protocol = "lines"; port = 0; };\n'
-        '  forwarder_kafka: { to = "127.0.0.1:1"; site = "s"; topics = "none"; };\n'
+        f'  forwarder_kafka: {{ to = "{away}"; site = "s"; topics = "none"; }};\n'
+        f'  forwarder_http: {{ url = "http://{away}"; topics = "none"; dead_letter_topic = "dead"; }};\n'
         f'  api: {{ file = "{harness.BUILD}/tests/plugins/template_http.so"; }};\n'
         '  api_http: { file = "transport_http.so"; handler = "api"; port = 0; };\n'
-        '  validator_schema_id: { url = "http://127.0.0.1:1"; };\n'
+        f'  validator_schema_id: {{ url = "http://{away}"; }};\n'
         "  schema_registry: { };\n  mqtt: { };\n"
         '  auth_acl: { superusers = [ "Cert:admin" ]; anonymous = "allow"; };\n'
         f'  auth_oidc: {{ issuer = "http://127.0.0.1:{harness.reserve_port()}"; audience = "a"; }};\n'
