@@ -66,7 +66,7 @@ LAYERS = {
 
 # Plugins that anybody could have written: they include only the SDK, their own folder and libraries of the system.
 # sdk/tests/test_install.py builds them outside the tree.
-SDK_ONLY = ("forwarder_kafka", "http_records", "mqtt", "schema_registry")
+SDK_ONLY = ("forwarder_http", "forwarder_kafka", "http_records", "mqtt", "schema_registry")
 
 # The order of the folders inside a layer. A folder may include itself and the folders before it. Files that lie
 # directly in the layer come last.
@@ -140,6 +140,7 @@ EXCEPTIONS = {
     "lib/serde/avro/internal.h": {"plugins/*"},  # it shares the parser of the schema registry
     "programs/mirror/source.c": {"plugins/*"},  # it reads librdkafka's properties as the forwarder does
     "tests/fuzz/fuzz_forwarder.c": {"plugins/*"},  # it calls the parsers directly
+    "tests/fuzz/fuzz_forwarder_http.c": {"plugins/*"},  # it calls the parsers directly
     "tests/fuzz/fuzz_console.c": {"plugins/*"},  # it calls the queries without HTTP
     "tests/fuzz/fuzz_properties.c": {"plugins/*"},  # it calls the parser of a line directly
     "tests/fuzz/fuzz_http_listener.c": {"plugins/*"},  # it calls the checks of origin and host directly

@@ -63,6 +63,9 @@ streamit_fuzzer(properties SOURCES "${PROJECT_SOURCE_DIR}/plugins/forwarder_kafk
 if(NOT forwarder_kafka IN_LIST STREAMIT_LEFT_OUT)
   streamit_fuzzer(forwarder LINK forwarder_kafka_code INCLUDE "${PROJECT_SOURCE_DIR}")
 endif()
+if(NOT forwarder_http IN_LIST STREAMIT_LEFT_OUT)
+  streamit_fuzzer(forwarder_http LINK forwarder_http_code INCLUDE "${PROJECT_SOURCE_DIR}")
+endif()
 streamit_fuzzer(offset_header SOURCES "${PROJECT_SOURCE_DIR}/broker/requests/offset_header.c" LINK streamit_batch INCLUDE "${PROJECT_SOURCE_DIR}")
 streamit_fuzzer(mqtt LINK mqtt_linked SOURCES mqtt_node.c
   "${PROJECT_SOURCE_DIR}/programs/conformance/protocol/memory_listener.c" INCLUDE "${PROJECT_SOURCE_DIR}")

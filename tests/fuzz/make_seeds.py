@@ -67,6 +67,25 @@ def decoders():
         seed("serde", f"{index:02}", document["schema"].encode() + b"\n" + data)
 
 
+def forwarder_http():
+    key = b"whsec_" + base64.b64encode(bytes(range(32)))
+    url = b"https://shop.example:8443/hooks/t%6fken?key=abcdef"
+    date = b"Sun, 06 Nov 1994 08:49:%d GMT"
+    records = [b"k\r\n%", b'{"a":\n[1]}', b"ce_type", b"a b", b"", b"", b"traceparent", b"00-ab"]
+    records += [b"", b"1", b"content-type", b"text/csv", b"", b"1,2", b"ce_a: b\r\nX", b"c"]
+    for name, kind, fields in (
+        ("single", 0, records),
+        ("lines", 1, records),
+        ("array", 2, records),
+        ("text", 3, [b"", b"a,1", b"", b"", b"", b"b\n2"]),
+        ("options", 4, [url, b"X-Key: abc\r\n\nX-B: 1", b"me:word", key + b" " + key, b"no /hooks/token for me:word"]),
+        ("password", 4, [b"http://me:word@[::1]/"]),
+        ("seconds", 5, [b"429", b"120"]),
+        ("date", 5, [b"503", date % 39, date % 37]),
+    ):
+        seed("forwarder_http", name, bytes([kind]) + b"\0".join(fields))
+
+
 def pack(how, files):
     """files: [(number of the name, bytes)]"""
     return bytes([how] if how is not None else []) + b"".join(struct.pack(">BH", n, len(d)) + d for n, d in files)
@@ -697,6 +716,7 @@ class Seeds(harness.TestCase):
         tokens()
         validators()
         decoders()
+        forwarder_http()
         kafka()
         mqtt()
         s3_xml()
