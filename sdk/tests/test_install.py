@@ -14,6 +14,7 @@ from pathlib import Path
 import check_layers
 import harness
 import http_records
+import receiver
 
 INTERFACES = [
     "storage",
@@ -145,10 +146,17 @@ class Author(harness.TestCase):
                 self.build_outside(name)
 
         plugins = http_records.instances(f'file = "{self.path("http_records", "it.so")}";')
+        target = receiver.Receiver()
+        self.addCleanup(target.close)
+        if "forwarder_http" in built:
+            plugins += receiver.plugin(target.url, "t", file=self.path("forwarder_http", "it.so"))
+
         node = self.node(config=harness.with_plugins(self.folder, plugins)).start()
         with contextlib.closing(http_records.Client(node)) as client:
             self.assertEqual(client.post("t", b"hello").status, 200)
             self.assertEqual(client.values("t"), (["hello"], 1))
+        if "forwarder_http" in built:
+            self.assertEqual(target.wait_requests(1)[0].body, b"hello")
 
     def test_the_htpasswd_example(self):
         out = self.run_in(os.path.dirname(self.one("htpasswd.c")), "make", "test", "install", CPPFLAGS=STRICT)
