@@ -1,11 +1,12 @@
 #!/usr/bin/python3
-"""The plugin forwarder_http and `consume --exec`, in about 90 seconds:
+"""The plugin forwarder_http and `consume --exec`, in about three minutes:
 
     ninja -C build programs raw_http && bench/http_forwarder.py [--backlog-gb 5] [--parts batches,exec] [--write]
 
 A node has a backlog of JSON orders in 12 partitions, and sends it to a bare server. With batches, the rate is compared
-with `consume --format json`, and with a request for each record, with wrk. The node's memory is measured while the
-receiver is away. `consume --exec cat` is compared with `consume | cat`. STREAMIT_BUILD selects another build.
+with `consume --format json`, and with a request for each record, with wrk. `consume --exec cat` is compared with
+`consume | cat`. These parts use at most 0.75 GB. Then the backlog grows to its full size, and the node's memory is
+measured while the receiver is away. STREAMIT_BUILD selects another build.
 """
 
 import contextlib
@@ -29,9 +30,10 @@ import report
 from records import order
 
 PARTITIONS, ROUNDS, LOAD_S, AWAY_S = 12, 3, 3, 5
-FILE_RECORDS = 100_000
+FILE_RECORDS = 20_000
+RATES_GB = 0.75
 SETTINGS = f"Orders of 200 B in {PARTITIONS} partitions. The server is baselines/http.c. Medians of {ROUNDS} rounds."
-PARTS = "batches", "single", "memory", "exec"
+PARTS = "batches", "single", "exec", "memory"
 
 
 class Bench:
@@ -41,20 +43,29 @@ class Bench:
         self.groups = (f"round{number}" for number in itertools.count())
         self.records = 0
 
+        rng = random.Random(1)
+        self.lines = Path(folder, "orders.txt")
+        orders = (json.dumps(order(rng, number), separators=(",", ":")) + "\n" for number in range(FILE_RECORDS))
+        self.lines.write_text("".join(orders))
+        measure.run(self.streamit("topic", "create", "orders", "--partitions", PARTITIONS))
+
     def streamit(self, *words: object) -> list[str]:
         return [harness.CLI, "--server", self.node.server, *map(str, words)]
 
-    def fill(self, size: float) -> None:
-        rng = random.Random(1)
-        lines = Path(self.folder, "orders.txt")
-        lines.write_text("".join(json.dumps(order(rng, n), separators=(",", ":")) + "\n" for n in range(FILE_RECORDS)))
-        copies = PARTITIONS * max(round(size / lines.stat().st_size / PARTITIONS), 1)
-        measure.need_disk(self.folder, copies * lines.stat().st_size)
+    def fill(self, size_gb: float) -> None:
+        """Produce until the values have about that size, in equal partitions."""
+        file_bytes = self.lines.stat().st_size
+        copies = max(round(size_gb * 1e9 / file_bytes / PARTITIONS), 1) - self.records // FILE_RECORDS // PARTITIONS
+        if copies <= 0:
+            return
 
-        measure.run(self.streamit("topic", "create", "orders", "--partitions", PARTITIONS))
-        for copy in range(copies):
-            measure.run(self.streamit("produce", "orders", "--partition", copy % PARTITIONS, "--file", lines))
-        self.records = copies * FILE_RECORDS
+        measure.need_disk(self.folder, copies * PARTITIONS * file_bytes)
+        share = Path(self.folder, "share.txt")
+        share.write_bytes(self.lines.read_bytes() * copies)
+        for partition in range(PARTITIONS):
+            measure.run(self.streamit("produce", "orders", "--partition", partition, "--file", share))
+        share.unlink()
+        self.records += copies * PARTITIONS * FILE_RECORDS
 
     def reload(self, plugins: str) -> None:
         harness.with_plugins(self.folder, plugins)
@@ -62,15 +73,16 @@ class Bench:
 
     @contextlib.contextmanager
     def forwarder(self, url: str, batch: str) -> Iterator[str]:
-        """Gives the metric of a new instance, which has a new group, and so starts at the beginning."""
+        """Gives the metrics' label of a new instance, which has a new group, and so starts at the beginning."""
         name = next(self.groups)
         self.reload(receiver.plugin(url, name=name, batch=batch))
-        yield f'streamit_forwarder_records_total{{forwarder="{name}"}}'
+        yield f'{{forwarder="{name}"}}'
         self.reload("")
 
     def forward(self, batch: str) -> tuple[float, float]:
         """Records per second, and microseconds of the node's CPU time for each."""
-        with self.forwarder(self.url, batch) as metric:
+        with self.forwarder(self.url, batch) as label:
+            metric = "streamit_forwarder_records_total" + label
 
             def sample() -> tuple[float, float, float]:
                 return self.node.metric(metric, 0), time.monotonic(), measure.cpu_s(self.node.process.pid)
@@ -129,8 +141,10 @@ class Bench:
             for batch in "none", "lines":
                 pid = self.node.restart().process.pid
                 before = measure.anonymous_mb(pid)
-                with self.forwarder(f"http://127.0.0.1:{harness.reserve_port()}/", batch):
-                    time.sleep(AWAY_S)
+                with self.forwarder(f"http://127.0.0.1:{harness.reserve_port()}/", batch) as label:
+                    self.node.wait_metric("streamit_forwarder_waiting_records" + label, self.records)
+                    away = "streamit_forwarder_away_seconds" + label
+                    harness.until("the receiver is away", lambda away=away: self.node.metric(away, 0) >= AWAY_S)
                     self.figures.add(f"more memory, batch = {batch}", measure.anonymous_mb(pid) - before, "MB")
 
     def exec(self) -> None:
@@ -145,7 +159,7 @@ class Bench:
 
 def main() -> None:
     parser = report.parser(__doc__)
-    parser.add_argument("--backlog-gb", type=float, default=0.75, help="default: %(default)s")
+    parser.add_argument("--backlog-gb", type=float, default=5, help="default: %(default)s")
     parser.add_argument("--parts", default=",".join(PARTS), help="default: %(default)s")
     options = parser.parse_args()
     parts = options.parts.split(",")
@@ -160,8 +174,8 @@ def main() -> None:
 
         figures = report.Report("http_forwarder", "Records to a URL or a command", SETTINGS, folder, options.write)
         bench = Bench(folder, figures, f"http://127.0.0.1:{port}/")
-        bench.fill(options.backlog_gb * 1e9)
-        for part in parts:
+        for part in sorted(parts, key=PARTS.index):
+            bench.fill(options.backlog_gb if part == "memory" else min(options.backlog_gb, RATES_GB))
             getattr(bench, part)()
 
 
