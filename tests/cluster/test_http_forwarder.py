@@ -79,32 +79,37 @@ class Forwarder(SecuredNodeCase, cluster.ClusterCase):
             each.script = lambda request, requests=requests: requests.append(request) or script(request)
         return lambda: [list(requests) for requests in seen]
 
-    def wait_retries(self, seen, times):
-        """Until each partition has sent one request that often."""
+    def wait_retries(self, seen, times, partitions=PARTITIONS):
+        """Until that many partitions have sent one request that often. While a receiver is away, few of them try."""
 
         def repeating(requests):
             counts = collections.Counter((request.partition, request.id) for request in requests)
             return {partition for (partition, _), count in counts.items() if count >= times}
 
         harness.until(
-            lambda: f"all partitions have tried {times} times: {list(map(repeating, seen()))}",
-            lambda: all(len(repeating(requests)) == PARTITIONS for requests in seen()),
+            lambda: f"{partitions} partitions have tried {times} times: {list(map(repeating, seen()))}",
+            lambda: all(len(repeating(requests)) >= partitions for requests in seen()),
         )
 
     def wait_groups(self, what, condition):
-        def describe():
-            return [self.brokers.ask("group", "describe", f"streamit.forwarder.{name}") for name in self.receivers]
+        """Returns the sum of their epochs."""
+        groups = []
 
-        harness.until(lambda: f"{what}: {describe()}", lambda: all(group and condition(group) for group in describe()))
+        def holds():
+            groups[:] = (self.brokers.ask("group", "describe", f"streamit.forwarder.{name}") for name in self.receivers)
+            return all(group and condition(group) for group in groups)
+
+        harness.until(lambda: f"{what}: {groups}", holds)
+        return sum(group["epoch"] for group in groups)
 
     def wait_shared(self):
         share = [PARTITIONS // 3] * 3
-        self.wait_groups("the nodes share", lambda group: [len(m["partitions"]) for m in group["members"]] == share)
+        return self.wait_groups("the nodes share", lambda g: [len(m["partitions"]) for m in g["members"]] == share)
 
-    def recover(self):
-        self.respond(healthy)
+    def recover(self, script=healthy):
+        self.respond(script)
         ends = [self.count // PARTITIONS] * PARTITIONS
-        self.wait_groups("all is committed", lambda group: [row["committed"] for row in group["partitions"]] == ends)
+        return self.wait_groups("all is committed", lambda g: [row["committed"] for row in g["partitions"]] == ends)
 
     def dead_letters(self, name):
         return [value["n"] for value in self.streamit("consume", f"dead-{name}", "--until-end").json_lines]
@@ -140,7 +145,7 @@ class Forwarder(SecuredNodeCase, cluster.ClusterCase):
         answers = itertools.cycle([500, receiver.DROP, 404, 503, 429, 401, (302, {"Location": "/other"})])
         seen = self.respond(lambda request: next(answers))
         self.produce()
-        self.wait_retries(seen, 3)
+        self.wait_retries(seen, 3, partitions=1)
 
         for each in self.receivers.values():
             each.close()
@@ -153,7 +158,7 @@ class Forwarder(SecuredNodeCase, cluster.ClusterCase):
         progress = self.count + 8 * PARTITIONS  # records before it are taken, and perhaps not yet committed
         seen = self.respond(lambda r: healthy(r) if r.values[-1]["n"] < progress else receiver.HANG)
         self.produce()
-        self.wait_retries(seen, 2)
+        self.wait_retries(seen, 2, partitions=1)
 
         victim.kill()
         self.produce()
@@ -180,11 +185,21 @@ class Forwarder(SecuredNodeCase, cluster.ClusterCase):
         self.assertEqual({request.is_signed_with(SECRETS[1]) for request in latest}, {True})
 
     def the_receiver_refuses_everything(self):
-        self.wait_shared()
+        epoch = self.wait_shared()
         seen = self.respond(lambda request: 400)
         self.produce()
         self.wait_retries(seen, 3)
-        self.assertIn("forwarder", self.streamit("doctor", status=None).out)
+
+        def doctor():
+            return self.streamit("doctor", status=None).out
+
+        for name in self.receivers:
+            harness.until(doctor, lambda name=name: f"streamit group reset streamit.forwarder.{name}" in doctor())
+
+        # A bad record would be one more dead letter in a row, so the receiver takes those too. If an overloaded node
+        # has lost its partitions, their next owner has counted from zero.
+        rebalances = self.recover(lambda request: 200) - epoch
+        self.check(refused_max=DEAD_LETTERS_MAX * (1 + rebalances))
 
     def test_each_match_reaches_the_receiver_or_the_dead_letters_in_order(self):
         self.wait_shared()
@@ -201,8 +216,6 @@ class Forwarder(SecuredNodeCase, cluster.ClusterCase):
             self.check()
 
         self.the_receiver_refuses_everything()
-        self.recover()
-        self.check(refused_max=DEAD_LETTERS_MAX)
 
         for node in self.nodes:
             log = harness.read(node.log_file).decode()
