@@ -16,6 +16,7 @@ enum { CA_CACHE_S = 60, DOUBLINGS_MAX = 16 };
 
 struct hook_transfer {
     CURL *curl;
+    CURLU *url; /* parsed once. Given as text, it is parsed for each request */
     bool is_running;
     uint64_t end_us; /* of the turn */
     /* libcurl only reads this list, so its lines can stay in the parcel. */
@@ -50,17 +51,19 @@ static size_t on_body(char *data, size_t one, size_t len, void *arg)
     return response->body_len > HOOK_RESPONSE_BYTES_MAX ? 0 : len;
 }
 
-/* libcurl follows no redirect by default. The empty proxy overrides that of the environment, and
+/* libcurl follows no redirect by default. PROXY and NOPROXY make it ignore the environment, and
  * QUICK_EXIT lets a request end without waiting for a name server. */
 static bool options_set(struct hook_slot *slot, CURL *curl)
 {
     const struct hook_conf *conf = slot->fwd->conf;
+    CURLU *url = slot->transfer->url;
 
     /* Unless CAPATH is cleared, the CAs of the system are trusted too. */
     if (conf->ca_file != NULL && !(SET(CAINFO, conf->ca_file) && SET(CAPATH, NULL))) {
         return false;
     }
-    return SET(URL, conf->url) && SET(PROXY, "") && SET(NOSIGNAL, 1L) && SET(QUICK_EXIT, 1L) &&
+    return curl_url_set(url, CURLUPART_URL, conf->url, 0) == CURLUE_OK && SET(CURLU, url) &&
+           SET(PROXY, "") && SET(NOPROXY, "*") && SET(NOSIGNAL, 1L) && SET(QUICK_EXIT, 1L) &&
            SET(HTTP_VERSION, (long)CURL_HTTP_VERSION_1_1) && SET(USERAGENT, "StreamIt") &&
            SET(SSLVERSION, (long)CURL_SSLVERSION_TLSv1_2) &&
            SET(CA_CACHE_TIMEOUT, (long)CA_CACHE_S) && SET(TCP_KEEPALIVE, 1L) &&
@@ -286,6 +289,7 @@ static void handles_free(struct hook_forwarder *fwd)
 {
     for (size_t i = 0; i < fwd->slot_count; i++) {
         curl_easy_cleanup(fwd->slots[i].transfer->curl); /* this also ends its request */
+        curl_url_cleanup(fwd->slots[i].transfer->url);
         free(fwd->slots[i].transfer);
     }
     (void)curl_multi_cleanup(fwd->multi);
@@ -300,6 +304,7 @@ int hook_sender_start(struct hook_forwarder *fwd, struct sti_err *err)
     for (struct hook_slot *slot = fwd->slots; slot < fwd->slots + fwd->slot_count; slot++) {
         slot->transfer = sti_xcalloc(1, sizeof *slot->transfer);
         slot->transfer->curl = sti_xcheck(curl_easy_init());
+        slot->transfer->url = sti_xcheck(curl_url());
         is_set &= options_set(slot, slot->transfer->curl);
     }
     if (!is_set) {
