@@ -469,12 +469,16 @@ class Operation(ReceiverCase):
         harness.until("the last record", lambda: 601 in self.receiver.values())
         self.assertEqual([request.id for request in self.receiver.accepted() if request.offset == 600], [hanging.id])
 
-    def test_a_forwarder_that_is_added_begins_with_the_oldest_record(self):
+    def test_the_line_of_the_guide_begins_with_the_oldest_record(self):
         self.host = self.node(config=harness.with_plugins(self.folder, "")).start()
         self.create("orders")
-        self.store(1, 2)
-        self.reload()
-        self.assertEqual(self.receiver.wait_values(2), [1, 2])
+        self.store(b'{"total": 495}', b'{"total": 490}', b'{"total": 491}')
+
+        guide = harness.read(f"{harness.ROOT}/docs/guides/forwarding.md").decode()
+        (line,) = re.findall(r"^forwarder_http: .*", guide, re.M)
+        harness.with_plugins(self.folder, re.sub(r'http://[^"]*', self.receiver.url, line))
+        self.cli(self.host, "reload")
+        self.assertEqual(self.receiver.wait_values(2), [{"total": 495}, {"total": 491}])
 
     def test_tls_is_verified(self):
         ca, other = certificates.Authority(self.path("ca")), certificates.Authority(self.path("other"))
