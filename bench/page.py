@@ -206,6 +206,11 @@ SERVICES = {
         "http_posts.py",
         "wrk posts single records of 100 B. A figure is a median of 3 rounds.",
     ),
+    "http_reads": (
+        "Reads over HTTP",
+        "http_reads.py --beside OLD",
+        "Orders have about 100 B of JSON. OLD is a build without cursors. A figure is a median of 7 rounds.",
+    ),
     "http_streams": (
         "Event streams over HTTP",
         "http_streams.py",
@@ -220,6 +225,11 @@ SERVICES = {
         "The schema registry",
         "schemas.py",
         "The schemas are Avro records with ten fields. wrk has 50 connections.",
+    ),
+    "records": (
+        "Records as JSON",
+        "records.py",
+        "The topic has one partition. The time is the CPU time of the client, whose output is discarded.",
     ),
     "mqtt": (
         "MQTT",
