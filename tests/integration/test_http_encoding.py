@@ -192,6 +192,14 @@ class Formats(EncodingCase):
         expected = [framed(outside_id, b"\x08\x06tea"), framed(own_id, TEA_BYTES)]
         self.assertEqual([value for _, value, _ in self.stored()], expected)
 
+        # The same id names another schema in each registry.
+        keyed = [{"key": "k", "value": TEA}]
+        response = post(self.http, "t", AVRO, keyed, key_schema='"string"', value_schema_id=outside_id)
+        self.assert_error(response, 422, "key_schema_id")
+        self.register("t-key", '"string"')
+        self.assert_error(post(self.http, "t", AVRO, keyed, value_schema_id=outside_id), 422, "key_schema_id")
+        self.assertEqual(len(self.stored()), len(expected))
+
 
 class Rights(SecuredNodeCase):
     def test_schemas_are_used_and_registered_with_the_rights_of_the_caller(self):
