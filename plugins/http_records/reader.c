@@ -232,8 +232,10 @@ static void begin(struct records_reader *reader)
     int32_t count = records_is_of_topic(reader) ? topic.partitions : 1;
     bool is_replaced =
         reader->has_start && memcmp(cursor->topic_id, topic.id, sizeof topic.id) != 0;
-    bool is_plain =
-        rc == STI_OK && !is_replaced && cursor->count <= count && count <= RECORDS_PARTITIONS_MAX;
+
+    /* `follow` refuses a bad time before it checks the right, which would show the topic. */
+    bool is_plain = rc == STI_OK && !is_replaced && cursor->count <= count &&
+                    count <= RECORDS_PARTITIONS_MAX && reader->query.since == NULL;
 
     if (!is_plain && rc != STI_E_UNAVAILABLE && reader->phase != RECORDS_PROBING) {
         probe(reader);

@@ -453,7 +453,7 @@ class Rights(SecuredNodeCase, ReadCase):
                 self.admin.call(method, name="secret")
             self.assert_error(self.eve.get("/topics/secret"), 403, "PERMISSION_DENIED", 40301)
             for headers in {}, EVENTS:
-                for query in {}, {"cursor": cursor}, {"filter": "x"}:
+                for query in {}, {"cursor": cursor}, {"filter": "x"}, {"start": "no time"}:
                     self.assert_error(self.eve.page("secret", headers, **query), 403, "PERMISSION_DENIED", 40301)
 
     def test_a_stream_ends_with_its_right_or_its_login(self):
