@@ -174,6 +174,12 @@ static void on_each(void *ctx, const char *iface,
     visit(arg, &(struct sti_binding){.vtable = &registry.iface});
 }
 
+static uint32_t on_provider_count(void *ctx, const char *iface)
+{
+    (void)ctx, (void)iface;
+    return 1;
+}
+
 /* Only a value of one byte does not fit. */
 static int on_encode(void *self, struct sti_serde_encode *call, struct sti_err *err)
 {
@@ -209,7 +215,8 @@ static struct records_plugin *plugin_get(void)
     static const char *const names[] = {"x-kind"};
     static const struct records_conf conf = {
         .records_max = 8, .headers = {1, names}, .parameters = {1, names}};
-    static const struct sti_host host = {.each = on_each, .clock_us = on_clock};
+    static const struct sti_host host = {
+        .each = on_each, .provider_count = on_provider_count, .clock_us = on_clock};
     static const struct sti_gateway gateway = {.authorize = on_authorize};
     static const struct sti_serde serde = {.encode = on_encode};
     static struct records_plugin plugin = {.host = &host,
