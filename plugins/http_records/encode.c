@@ -113,13 +113,23 @@ static void registry_visit(void *arg, const struct sti_binding *binding)
     }
 }
 
+/* A visit that began before a reload may meet only the retired registry. The next one finds its
+ * successor. */
+static void registry_ask(const struct sti_host *host, struct question *question)
+{
+    for (int round = 0; round < 2 && !question->is_asked; round++) {
+        question->visited = 0;
+        host->each(host->ctx, STI_SCHEMAS_ID, registry_visit, question);
+    }
+}
+
 /* @return as sti_schemas.find. Without a registry, no topic has a schema */
 static int topic_schemas_find(struct records_post *post, struct sti_err *err)
 {
     const struct sti_host *host = records_plugin_of(post->request)->host;
     struct question question = {.post = post, .err = err};
 
-    host->each(host->ctx, STI_SCHEMAS_ID, registry_visit, &question);
+    registry_ask(host, &question);
     if (!question.is_asked && host->node_state(host->ctx) != STI_NODE_READY &&
         question.visited < host->provider_count(host->ctx, STI_SCHEMAS_ID)) {
         return sti_err_set(err, STI_E_THROTTLED, "the node is starting or stopping");
@@ -267,7 +277,7 @@ static void schema_register(struct records_post *post, enum records_part part)
 
     post->encoder.part = part;
     wait_begin(post);
-    host->each(host->ctx, STI_SCHEMAS_ID, registry_visit, &question);
+    registry_ask(host, &question);
     if (!question.is_asked) {
         on_registered(post, 503, 0,
                       "the plugin schema_registry does not run on this node; with an outside "

@@ -169,9 +169,14 @@ static void on_each(void *ctx, const char *iface,
         .iface = {sizeof registry, STI_SCHEMAS_MAJOR, STI_SCHEMAS_MINOR, STI_SCHEMAS_ID, 0},
         .find = on_find,
         .add = on_add};
-
+    static bool is_retired;
     (void)ctx, (void)iface;
-    visit(arg, &(struct sti_binding){.vtable = &registry.iface});
+
+    /* Every other visit meets a reload, and finds no instance. */
+    is_retired = !is_retired;
+    if (!is_retired) {
+        visit(arg, &(struct sti_binding){.vtable = &registry.iface});
+    }
 }
 
 static uint32_t on_provider_count(void *ctx, const char *iface)
