@@ -113,13 +113,23 @@ static void registry_visit(void *arg, const struct sti_binding *binding)
     }
 }
 
+/* A visit that began before a reload may meet only the retired registry. The next one finds its
+ * successor. */
+static void registry_ask(const struct sti_host *host, struct question *question)
+{
+    for (int round = 0; round < 2 && !question->is_asked; round++) {
+        question->visited = 0;
+        host->each(host->ctx, STI_SCHEMAS_ID, registry_visit, question);
+    }
+}
+
 /* @return as sti_schemas.find. Without a registry, no topic has a schema */
 static int topic_schemas_find(struct records_post *post, struct sti_err *err)
 {
     const struct sti_host *host = records_plugin_of(post->request)->host;
     struct question question = {.post = post, .err = err};
 
-    host->each(host->ctx, STI_SCHEMAS_ID, registry_visit, &question);
+    registry_ask(host, &question);
     if (!question.is_asked && host->node_state(host->ctx) != STI_NODE_READY &&
         question.visited < host->provider_count(host->ctx, STI_SCHEMAS_ID)) {
         return sti_err_set(err, STI_E_THROTTLED, "the node is starting or stopping");
@@ -182,12 +192,35 @@ static bool writer_check(const struct records_post *post)
     return false;
 }
 
+/* One call encodes with the ids of one registry. An id in the request is that of the outside one, if
+ * the node has both, and would name another schema in its own. */
+static bool registries_check(const struct records_post *post)
+{
+    const struct sti_host *host = records_plugin_of(post->request)->host;
+
+    for (enum records_part part = 0; part < RECORDS_PARTS; part++) {
+        const struct records_schema *own = &post->schemas[part];
+        const struct records_schema *other = &post->schemas[RECORDS_PARTS - 1 - part];
+        bool is_own = own->is_of_topic || (own->id == 0 && own->text.len > 0);
+
+        if (is_own && other->id != 0 && !other->is_of_topic &&
+            host->provider_count(host->ctx, STI_SCHEMAS_ID) > 1) {
+            records_refuse(post->request, 422,
+                           "this node also uses an outside registry, so send %s_schema_id too, or "
+                           "no id at all",
+                           part_names[part]);
+            return false;
+        }
+    }
+    return true;
+}
+
 /* Check all that can be known before a schema is registered. */
 static bool schemas_check(struct records_post *post)
 {
     const struct sti_http_request *request = post->request;
 
-    if (!writer_check(post)) {
+    if (!writer_check(post) || !registries_check(post)) {
         return false;
     }
 
@@ -244,7 +277,7 @@ static void schema_register(struct records_post *post, enum records_part part)
 
     post->encoder.part = part;
     wait_begin(post);
-    host->each(host->ctx, STI_SCHEMAS_ID, registry_visit, &question);
+    registry_ask(host, &question);
     if (!question.is_asked) {
         on_registered(post, 503, 0,
                       "the plugin schema_registry does not run on this node; with an outside "
