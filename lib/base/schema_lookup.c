@@ -15,7 +15,6 @@ struct choice {
     char validator[128]; /* the setting of the topic */
     enum rank rank;
     unsigned count; /* of instances */
-    bool is_own;
     int status;
     struct sti_err *err;
 };
@@ -59,7 +58,7 @@ static void instance_choose(void *arg, const struct sti_binding *binding)
     if (rank > choice->rank) {
         choice->lookup->instance = binding->name;
         choice->rank = rank;
-        choice->is_own = is_own;
+        choice->lookup->is_own = is_own;
     }
 }
 
@@ -92,7 +91,7 @@ int schema_lookup_init(struct schema_lookup *lookup, const struct sti_host *host
         host->each(host->ctx, STI_BROKER_ID, validator_find, &choice);
         host->each(host->ctx, STI_SCHEMAS_ID, instance_choose, &choice);
     }
-    if (choice.status == STI_OK && lookup->instance != NULL && !choice.is_own) {
+    if (choice.status == STI_OK && lookup->instance != NULL && !lookup->is_own) {
         host->each(host->ctx, STI_BROKER_ID, operator_check, &choice);
     }
     return choice.status;

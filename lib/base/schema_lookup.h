@@ -12,6 +12,7 @@ struct schema_lookup {
     const struct sti_request *request;
     const char *topic;
     const char *instance; /* NULL: the node has no such registry */
+    bool is_own;          /* it is the node's own registry */
     bool is_operator;     /* the client gets the schemas of all topics from an outside registry */
 };
 

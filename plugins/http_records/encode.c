@@ -192,35 +192,12 @@ static bool writer_check(const struct records_post *post)
     return false;
 }
 
-/* One call encodes with the ids of one registry. An id in the request is that of the outside one, if
- * the node has both, and would name another schema in its own. */
-static bool registries_check(const struct records_post *post)
-{
-    const struct sti_host *host = records_plugin_of(post->request)->host;
-
-    for (enum records_part part = 0; part < RECORDS_PARTS; part++) {
-        const struct records_schema *own = &post->schemas[part];
-        const struct records_schema *other = &post->schemas[RECORDS_PARTS - 1 - part];
-        bool is_own = own->is_of_topic || (own->id == 0 && own->text.len > 0);
-
-        if (is_own && other->id != 0 && !other->is_of_topic &&
-            host->provider_count(host->ctx, STI_SCHEMAS_ID) > 1) {
-            records_refuse(post->request, 422,
-                           "this node also uses an outside registry, so send %s_schema_id too, or "
-                           "no id at all",
-                           part_names[part]);
-            return false;
-        }
-    }
-    return true;
-}
-
 /* Check all that can be known before a schema is registered. */
 static bool schemas_check(struct records_post *post)
 {
     const struct sti_http_request *request = post->request;
 
-    if (!writer_check(post) || !registries_check(post)) {
+    if (!writer_check(post)) {
         return false;
     }
 

@@ -49,9 +49,8 @@ static const struct refusal *refusal_find(const struct schema_source *source,
 static int source_open(struct call *call, struct sti_err *err)
 {
     struct schema_lookup lookup;
-    const char *topic = call->encode != NULL && call->encode->has_own_ids ? NULL : call->topic;
 
-    int rc = schema_lookup_init(&lookup, call->service->host, call->request, topic, err);
+    int rc = schema_lookup_init(&lookup, call->service->host, call->request, call->topic, err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -84,6 +83,13 @@ int call_schema_get(struct call *call, const struct wire_need *need, char **json
     }
 
     struct schema_source *source = call->source;
+    bool is_outside = source->lookup.instance != NULL && !source->lookup.is_own;
+    if (is_outside && call->encode != NULL && call->encode->has_own_ids) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "the records of this topic are read with an outside registry, so only "
+                           "its ids can be used: send key_schema_id and value_schema_id");
+    }
+
     const struct refusal *known = refusal_find(source, id);
     if (known != NULL) {
         *err = known->err;

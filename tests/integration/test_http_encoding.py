@@ -188,17 +188,17 @@ class Formats(EncodingCase):
             return post(self.http, "t", AVRO, [{"value": TEA}], value_schema_id=outside_id).status != 503
 
         harness.until("the schema is downloaded", by_id)
-        self.post_json(TEA)
-        expected = [framed(outside_id, b"\x08\x06tea"), framed(own_id, TEA_BYTES)]
-        self.assertEqual([value for _, value, _ in self.stored()], expected)
 
-        # The same id names another schema in each registry.
+        # The same id names another schema in each registry, and reads ask the outside one.
+        self.assertEqual(own_id, outside_id)
+        self.assert_error(self.post_json(TEA), 422, "outside registry")
+        self.assert_error(post(self.http, "t", AVRO, [{"value": TEA}], value_schema=ORDER), 422, "outside registry")
         keyed = [{"key": "k", "value": TEA}]
         response = post(self.http, "t", AVRO, keyed, key_schema='"string"', value_schema_id=outside_id)
         self.assert_error(response, 422, "key_schema_id")
         self.register("t-key", '"string"')
         self.assert_error(post(self.http, "t", AVRO, keyed, value_schema_id=outside_id), 422, "key_schema_id")
-        self.assertEqual(len(self.stored()), len(expected))
+        self.assertEqual([value for _, value, _ in self.stored()], [framed(outside_id, b"\x08\x06tea")])
 
 
 class Rights(SecuredNodeCase):

@@ -144,7 +144,8 @@ struct sti_serde_encode {
     struct sti_err err;
     uint32_t next; /* the number of values that were visited, so the index of one that has failed */
 
-    /* An argument: the ids are those of the node's own registry, also if it uses an outside one. */
+    /* An argument: an id is from the node's own registry. The call then fails if the topic is
+     * decoded with an outside one, where that id would name another schema. */
     bool has_own_ids;
 };
 
