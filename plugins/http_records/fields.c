@@ -68,6 +68,13 @@ static bool parameter_read(struct records_post *post, size_t index)
     if (is_listed(&records_conf_of(request)->parameters, field->name, strcmp)) {
         return header_add(post, field->name, field->value, field->value_len);
     }
+    if (records_is_envelope(post->format)) {
+        records_refuse(request, 400,
+                       "unknown query parameter \"%.40s\"; this request takes only those of the "
+                       "option `parameters`",
+                       field->name);
+        return false;
+    }
     if (!is_ours && (resembles(field->name, "key") || resembles(field->name, "partition"))) {
         records_refuse(request, 400,
                        "unknown query parameter \"%.40s\"; this request takes key, partition, and "
@@ -80,17 +87,15 @@ static bool parameter_read(struct records_post *post, size_t index)
 
 static bool query_read(struct records_post *post)
 {
-    static const char *const none[] = {NULL};
     const struct sti_http_request *request = post->request;
-
-    if (records_is_envelope(post->format)) {
-        return records_check_parameters(request, none);
-    }
 
     for (size_t i = 0; i < request->parameter_count; i++) {
         if (!parameter_read(post, i)) {
             return false;
         }
+    }
+    if (records_is_envelope(post->format)) {
+        return true;
     }
 
     if (post->defaults.partition >= 0 && sti_http_parameter(request, "partition") != NULL) {
@@ -179,6 +184,7 @@ static bool headers_read(struct records_post *post)
         if (is_attribute(field)) {
             is_ok = attribute_add(post, field, &text);
         } else if (strcmp(field->name, "traceparent") == 0 ||
+                   strcmp(field->name, "tracestate") == 0 ||
                    is_listed(&records_conf_of(request)->headers, field->name, strcasecmp)) {
             is_ok = header_add(post, field->name, field->value, field->value_len);
         }

@@ -17,8 +17,8 @@ static const struct sti_option *const options[] = {
     STI_OPTION_INT(CONF, "wait_ms_max", wait_ms_max, "60000", 0, 3600000, "ms",
                    "Longest time that a read waits for a record, whatever its wait_ms says."),
     STI_OPTION_ROW(CONF, "headers", headers, STRINGS,
-                   "Request headers that a write stores as record headers, beside ce-* and "
-                   "traceparent."),
+                   "Request headers that a write stores as record headers, beside ce-*, "
+                   "traceparent and tracestate."),
     STI_OPTION_ROW(CONF, "parameters", parameters, STRINGS,
                    "Query parameters of a webhook that a write stores as record headers."),
     NULL};

@@ -5,6 +5,7 @@
  * may send all records again. Otherwise it is that of the error.
  */
 #include "post.h"
+#include "streamit/text.h"
 
 /* The codes that the REST proxy documents for one record. */
 enum { NOT_RETRIABLE = 1, RETRIABLE = 2 };
@@ -129,6 +130,23 @@ static bool repetition_check(const struct records_post *post)
     return fits;
 }
 
+/* With a byte order mark, a filter or a consumer would not take the value for JSON. */
+static bool single_read(struct records_post *post)
+{
+    const char *refusal =
+        post->format == RECORDS_DOCUMENT ? sti_text_start(&post->body.data, &post->body.len) : NULL;
+    if (refusal != NULL) {
+        records_refuse(post->request, 400, "the body: %s", refusal);
+        return false;
+    }
+
+    struct records_item *item = records_post_add(post);
+    if (item != NULL) {
+        item->parts[RECORDS_VALUE] = post->body;
+    }
+    return item != NULL;
+}
+
 static bool records_parse(struct records_post *post)
 {
     if (!records_fields_read(post) || !records_body_inflate(post)) {
@@ -136,11 +154,7 @@ static bool records_parse(struct records_post *post)
     }
 
     if (records_is_single(post->format)) {
-        struct records_item *item = records_post_add(post);
-        if (item != NULL) {
-            item->parts[RECORDS_VALUE] = post->body;
-        }
-        return item != NULL;
+        return single_read(post);
     }
 
     bool is_read =

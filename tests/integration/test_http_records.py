@@ -148,6 +148,22 @@ class Writes(RecordsCase):
             config = harness.with_plugins(self.folder, http_records.instances(f'headers = ["{name}"];'))
             self.assertIn("headers: ", self.daemon("--config", config, "--check").err)
 
+    def test_an_envelope_gets_the_listed_parameters_and_the_trace(self):
+        self.start('parameters = ["shop"];')
+        trace = {"traceparent": "00-1", "tracestate": "a=1"}
+        self.assertEqual(self.http.post_records("t?shop=a", [{"value": 1}], **trace).status, 200)
+        self.assert_error(self.http.post_records("t?shop=a&key=k", [{"value": 2}]), 400, "key")
+        expected = [(b"traceparent", b"00-1"), (b"tracestate", b"a=1"), (b"shop", b"a")]
+        self.assertEqual([record.headers for record in self.stored()], [expected])
+
+    def test_only_json_loses_its_byte_order_mark(self):
+        self.start()
+        saved = '\ufeff{"total": 500}\r\n'
+        for kind in "application/json", "application/octet-stream":
+            self.assertEqual(self.http.post("t", saved.encode(), content_type=kind).status, 200)
+        self.assert_error(self.http.post("t", saved.encode("utf-16-le"), content_type="application/json"), 400, "UTF-16")
+        self.assertEqual([record.value for record in self.stored()], [saved[1:].encode(), saved.encode()])
+
     def test_a_key_does_not_depend_on_its_spelling(self):
         self.start()
         spellings = {
