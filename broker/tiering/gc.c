@@ -46,6 +46,14 @@ static void key_add(struct tier_gc *gc, const char *key)
     gc->has_more = gc->count == KEYS_MAX || gc->keys.failed;
 }
 
+static void remove_next(struct tier_io *io);
+
+static void removed(struct tier_io *io)
+{
+    STI_CRASH_POINT("tiering.after_remove");
+    remove_next(io);
+}
+
 static void remove_next(struct tier_io *io)
 {
     struct tier_gc *gc = gc_of(io);
@@ -54,13 +62,9 @@ static void remove_next(struct tier_io *io)
         return;
     }
 
-    if (gc->pos > 0) {
-        STI_CRASH_POINT("tiering.after_remove");
-    }
-
     (void)snprintf(io->key, sizeof io->key, "%s", (const char *)gc->keys.data + gc->pos);
     gc->pos += strlen(io->key) + 1;
-    tier_remove(io, remove_next);
+    tier_remove(io, removed);
 }
 
 /* ---- a partition ----------------------------------------------------------------------------- */
