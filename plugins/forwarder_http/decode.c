@@ -122,10 +122,11 @@ bool hook_decode_is_needed(const struct hook_slot *slot, const struct sti_record
 bool hook_decode_keep(struct hook_slot *slot, const struct sti_record *record)
 {
     size_t len = (size_t)record->key_len + record->value_len + record->headers_len;
-    size_t held = slot->parcel.text.len;
+    size_t encoded_len = slot->encoded != NULL ? sti_batch_builder_len(slot->encoded) : 0;
+    size_t held = slot->parcel.text.len + encoded_len, encoded_max = slot->fwd->encoded_bytes_max;
 
-    held += slot->encoded != NULL ? sti_batch_builder_len(slot->encoded) : 0;
-    if (held > 0 && held + len > (size_t)slot->fwd->conf->batch_bytes_max) {
+    if ((held > 0 && held + len > (size_t)slot->fwd->conf->batch_bytes_max) ||
+        (encoded_len > 0 && encoded_max > 0 && encoded_len + len > encoded_max)) {
         return false;
     }
 
@@ -244,6 +245,9 @@ static void result_take(struct hook_slot *slot)
     if (call->status == STI_E_MESSAGE_TOO_LARGE && sti_batch_builder_count(slot->encoded) == 1) {
         (void)snprintf(slot->parcel.flaw, sizeof slot->parcel.flaw, "%.199s", call->err.msg);
         slot->next = slot->last;
+        slot->is_cut = true;
+    } else if (call->status == STI_E_MESSAGE_TOO_LARGE) {
+        fwd->encoded_bytes_max = call->batches_len / 2;
         slot->is_cut = true;
     } else if (call->status != STI_OK) {
         slot->decode_err = call->err;

@@ -112,6 +112,7 @@ struct hook_forwarder {
     _Atomic uint64_t met_conditions; /* a bit for each one that some record could meet */
     char warning[HOOK_REASON_SIZE];
     uint64_t warning_bit;
+    size_t encoded_bytes_max; /* 0, or half of the last batch that was too large for the decoder */
 
     /* sender.c */
     CURLM *multi;

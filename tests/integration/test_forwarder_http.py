@@ -416,6 +416,15 @@ class Schemas(ReceiverCase):
         self.assertEqual(self.receiver.wait_values(300), [{"n" * 100: number % 64} for number in range(300)])
         self.assertLessEqual(max(len(request.body) for request in self.receiver.requests), 1024)
 
+    def test_a_batch_that_is_too_large_for_the_decoder_is_divided(self):
+        serde = 'serde: { memory_bytes_max = "96M"; };'  # it takes a quarter of that at once
+        self.begin(plugins=serde, topics="none")
+        for number in range(30):
+            self.store(b'{"n":%d,"pad":"%s"}' % (number, b"x" * 900000))
+        self.reload(plugins=serde, filter="n > 27", batch="lines", batch_bytes_max="32M", batch_wait_ms=2000)
+        self.assertEqual([value["n"] for value in self.receiver.wait_values(2)], [28, 29])
+        self.wait_lags(0)
+
     def test_a_registry_that_is_away_makes_no_dead_letters(self):
         registry = self.enterContext(Registry())
         schema = registry.register("orders-value", {"schema": ORDER})
