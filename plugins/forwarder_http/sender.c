@@ -32,8 +32,11 @@ static size_t on_header(char *data, size_t one, size_t len, void *arg)
     struct hook_response *response = arg;
     (void)one;
 
-    /* libcurl also accepts a response that breaks off before the empty line. */
-    response->has_head = len <= 2 && (data[0] == '\r' || data[0] == '\n');
+    /* libcurl also accepts a response that breaks off before the empty line. Trailers follow it. */
+    if (len >= strlen("HTTP/") && memcmp(data, "HTTP/", strlen("HTTP/")) == 0) {
+        response->has_head = false;
+    }
+    response->has_head |= len <= 2 && (data[0] == '\r' || data[0] == '\n');
     response->head_len += len;
     return response->head_len > HOOK_RESPONSE_BYTES_MAX ? 0 : len;
 }
@@ -125,6 +128,7 @@ static bool request_begin(struct hook_slot *slot, const struct hook_request *req
     char *body = slot->parcel.text.data + request->body_pos;
     CURL *curl = transfer->curl;
 
+    slot->response.has_head = false;
     slot->response.head_len = slot->response.body_len = 0;
     transfer->is_running = lines_link(slot, request, body) && SET(HTTPHEADER, transfer->lines) &&
                            SET(POSTFIELDSIZE_LARGE, (curl_off_t)request->body_len) &&

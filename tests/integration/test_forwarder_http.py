@@ -200,6 +200,7 @@ class Failures(ReceiverCase):
             [b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\ncut"],
             [b"HTTP/1.1 200 OK\r\nX-Cut: in the hea"],
             [b"HTTP/1.1 100 Continue\r\n\r\n"],
+            [b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\nX-Cut: in the hea"],
             endless(b"HTTP/1.1 200 OK\r\n", b"X-A: b\r\n"),
             endless(b"", b"HTTP/1.1 100 Continue\r\n\r\n"),
             endless(b"HTTP/1.1 500 Error\r\n\r\n", b"body"),
@@ -231,6 +232,15 @@ class Failures(ReceiverCase):
         self.receiver.script = lambda request: endless(b"HTTP/1.1 200 OK\r\n\r\n", b"body")
         self.store(3)
         self.wait_lags(*[0] * len(answers))
+
+    def test_a_response_with_trailers_and_no_body_counts(self):
+        self.receiver.script = lambda request: [
+            b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n0\r\nA: b\r\n\r\n"
+        ]
+        self.begin()
+        self.store(1)
+        self.wait_lags(0)
+        self.assertEqual(len(self.receiver.requests), 1)
 
     def test_retry_after_holds_all_partitions_whatever_the_clocks_say(self):
         old = {"Date": "Sun, 06 Nov 1994 08:49:37 GMT", "Retry-After": "Sun, 06 Nov 1994 08:49:38 GMT"}
