@@ -170,12 +170,16 @@ static void response_judge(struct hook_slot *slot, CURLcode code)
     const char *error = slot->transfer->error;
     long status = 0;
 
-    /* The status also counts if we have cut the body off, but not if the response is incomplete. */
     if (code == CURLE_OK && !response->has_head && response->body_len == 0) {
         code = CURLE_PARTIAL_FILE;
     }
-    if (code == CURLE_OK || response->body_len > HOOK_RESPONSE_BYTES_MAX) {
-        (void)curl_easy_getinfo(slot->transfer->curl, CURLINFO_RESPONSE_CODE, &status);
+
+    /* A success needs a whole response, unless we have cut its body off. A refusal needs only its
+     * head, because a receiver that has not read the request resets the connection. */
+    (void)curl_easy_getinfo(slot->transfer->curl, CURLINFO_RESPONSE_CODE, &status);
+    if (code != CURLE_OK && response->body_len <= HOOK_RESPONSE_BYTES_MAX &&
+        !(response->has_head && status >= 300)) {
+        status = 0;
     }
     response->verdict = hook_verdict_of(status);
     timeout_adapt(slot, code);

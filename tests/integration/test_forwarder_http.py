@@ -331,6 +331,15 @@ class Refusals(ReceiverCase):
         self.assertEqual(*(len({key(r) for r in self.receiver.requests}) for key in (lambda r: r.id, lambda r: r.body)))
         self.wait_healthy()
 
+    def test_a_refusal_counts_although_its_body_breaks_off(self):
+        cut = [b"HTTP/1.1 413 Too Large\r\nContent-Length: 10\r\n\r\ncut"]
+        self.receiver.script = lambda request: cut if request.offset == 0 else 200
+        self.begin(dead_letter_topic="dead")
+        self.create("dead")
+        self.store(1, 2)
+        self.assertEqual(self.receiver.wait_values(1), [2])
+        self.assertEqual(self.dead_letters(1)[0]["headers"]["__dlq.errors.message"], "HTTP status 413: cut")
+
     def test_dead_letters_and_their_guards(self):
         self.receiver.script = lambda request: (400, {}, b"no\nthanks") if -1 in request.values else 200
         self.begin(topics=".*", batch="array", dead_letter_topic="dead", dead_letters_max=2)
