@@ -403,7 +403,9 @@ static void on_deleted(struct sti_sink_partition *part)
 {
     struct hook_source *source = (struct hook_source *)part;
 
-    if (source->slot == NULL && source->last_max < part->deleted_end) {
+    /* A turn that has records decides this at its end. A retry may get none. */
+    bool has_records = source->slot != NULL && source->slot->first >= 0;
+    if (!has_records && source->last_max < part->deleted_end) {
         hook_source_clear(source);
     }
 }

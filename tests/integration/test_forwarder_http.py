@@ -303,6 +303,18 @@ class Failures(ReceiverCase):
         self.assertEqual(self.receiver.wait_values(4), [6, 7, 8, 9])
         self.host.wait_metric("streamit_forwarder_lost_records_total", 6)
 
+    def test_the_alarm_ends_when_all_waiting_records_are_deleted(self):
+        self.receiver.script = lambda request: 503
+        self.begin(partitions=8)
+        for partition in range(8):
+            self.store(1, partition=partition)
+        self.wait_condition("forwarder_away")
+
+        for partition in range(8):
+            self.cli(self.host, "topic", "delete-records", "orders", "--partition", partition, "--before", 1)
+        harness.until("the alarm ends", lambda: "forwarder_away" not in conditions(self.host))
+        self.host.wait_metric("streamit_forwarder_lost_records_total", 8)
+
     def test_a_batch_passes_a_link_that_is_too_narrow_for_the_timeout(self):
         link = Uplink(bytes_per_s=100000)
         self.addCleanup(link.close)
