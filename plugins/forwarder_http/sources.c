@@ -89,11 +89,18 @@ static void turns_give(struct hook_forwarder *fwd)
 
     for (struct hook_source *next; source != NULL && slot != NULL; source = next) {
         next = TAILQ_NEXT(source, in_queue);
-        if (hook_source_is_due(source)) {
+        if (!hook_source_is_due(source)) {
+            continue;
+        }
+
+        /* If its records are gone, it would block the slot. It asks again with the next one. */
+        if (fwd->sink.gateway->lag(source->part.handle) == 0) {
+            dequeue(source);
+        } else {
             turn_begin(slot, source);
-            sti_sink_resume(&source->part);
             slot = free_slot_of(fwd);
         }
+        sti_sink_resume(&source->part);
     }
 }
 

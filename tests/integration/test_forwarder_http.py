@@ -315,6 +315,23 @@ class Failures(ReceiverCase):
         harness.until("the alarm ends", lambda: "forwarder_away" not in conditions(self.host))
         self.host.wait_metric("streamit_forwarder_lost_records_total", 8)
 
+    def test_partitions_whose_records_are_deleted_delay_no_other(self):
+        self.receiver.script = lambda request: 200 if request.topic == "other" else HANG
+        self.begin(partitions=30, topics="orders|other", requests_max=1, timeout_ms=3600000)
+        self.create("other")
+        for partition in range(30):
+            self.store(1, partition=partition)
+        self.receiver.wait_requests(1)
+        self.host.wait_metric("streamit_forwarder_waiting_records", 30)
+
+        for partition in range(30):
+            self.cli(self.host, "topic", "delete-records", "orders", "--partition", partition, "--before", 1)
+        self.host.wait_metric("streamit_forwarder_lost_records_total", 29)
+        self.store(2, topic="other")
+        self.receiver.close()
+        self.receiver.open()
+        self.assertEqual(self.receiver.wait_values(1), [2])
+
     def test_a_batch_passes_a_link_that_is_too_narrow_for_the_timeout(self):
         link = Uplink(bytes_per_s=100000)
         self.addCleanup(link.close)
