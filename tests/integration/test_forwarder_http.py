@@ -279,6 +279,8 @@ class Failures(ReceiverCase):
         self.assertNotIn("forwarder_away", conditions(self.host))
         self.wait_lags(1, 1, 0)
 
+
+class Outages(ReceiverCase):
     def test_a_receiver_that_is_away_gets_few_requests_and_then_all_records(self):
         self.receiver.script = lambda request: 503
         self.begin(partitions=40)
