@@ -32,8 +32,11 @@ static size_t on_header(char *data, size_t one, size_t len, void *arg)
     struct hook_response *response = arg;
     (void)one;
 
-    /* libcurl also accepts a response that breaks off before the empty line. */
-    response->has_head = len <= 2 && (data[0] == '\r' || data[0] == '\n');
+    /* libcurl also accepts a response that breaks off before the empty line. Trailers follow it. */
+    if (len >= strlen("HTTP/") && memcmp(data, "HTTP/", strlen("HTTP/")) == 0) {
+        response->has_head = false;
+    }
+    response->has_head |= len <= 2 && (data[0] == '\r' || data[0] == '\n');
     response->head_len += len;
     return response->head_len > HOOK_RESPONSE_BYTES_MAX ? 0 : len;
 }
@@ -125,6 +128,7 @@ static bool request_begin(struct hook_slot *slot, const struct hook_request *req
     char *body = slot->parcel.text.data + request->body_pos;
     CURL *curl = transfer->curl;
 
+    slot->response.has_head = false;
     slot->response.head_len = slot->response.body_len = 0;
     transfer->is_running = lines_link(slot, request, body) && SET(HTTPHEADER, transfer->lines) &&
                            SET(POSTFIELDSIZE_LARGE, (curl_off_t)request->body_len) &&
@@ -166,12 +170,16 @@ static void response_judge(struct hook_slot *slot, CURLcode code)
     const char *error = slot->transfer->error;
     long status = 0;
 
-    /* The status also counts if we have cut the body off, but not if the response is incomplete. */
     if (code == CURLE_OK && !response->has_head && response->body_len == 0) {
         code = CURLE_PARTIAL_FILE;
     }
-    if (code == CURLE_OK || response->body_len > HOOK_RESPONSE_BYTES_MAX) {
-        (void)curl_easy_getinfo(slot->transfer->curl, CURLINFO_RESPONSE_CODE, &status);
+
+    /* A success needs a whole response, unless we have cut its body off. A refusal needs only its
+     * head, because a receiver that has not read the request resets the connection. */
+    (void)curl_easy_getinfo(slot->transfer->curl, CURLINFO_RESPONSE_CODE, &status);
+    if (code != CURLE_OK && response->body_len <= HOOK_RESPONSE_BYTES_MAX &&
+        !(response->has_head && status >= 300)) {
+        status = 0;
     }
     response->verdict = hook_verdict_of(status);
     timeout_adapt(slot, code);

@@ -200,6 +200,7 @@ class Failures(ReceiverCase):
             [b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\ncut"],
             [b"HTTP/1.1 200 OK\r\nX-Cut: in the hea"],
             [b"HTTP/1.1 100 Continue\r\n\r\n"],
+            [b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\nX-Cut: in the hea"],
             endless(b"HTTP/1.1 200 OK\r\n", b"X-A: b\r\n"),
             endless(b"", b"HTTP/1.1 100 Continue\r\n\r\n"),
             endless(b"HTTP/1.1 500 Error\r\n\r\n", b"body"),
@@ -231,6 +232,15 @@ class Failures(ReceiverCase):
         self.receiver.script = lambda request: endless(b"HTTP/1.1 200 OK\r\n\r\n", b"body")
         self.store(3)
         self.wait_lags(*[0] * len(answers))
+
+    def test_a_response_with_trailers_and_no_body_counts(self):
+        self.receiver.script = lambda request: [
+            b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n0\r\nA: b\r\n\r\n"
+        ]
+        self.begin()
+        self.store(1)
+        self.wait_lags(0)
+        self.assertEqual(len(self.receiver.requests), 1)
 
     def test_retry_after_holds_all_partitions_whatever_the_clocks_say(self):
         old = {"Date": "Sun, 06 Nov 1994 08:49:37 GMT", "Retry-After": "Sun, 06 Nov 1994 08:49:38 GMT"}
@@ -293,6 +303,18 @@ class Failures(ReceiverCase):
         self.assertEqual(self.receiver.wait_values(4), [6, 7, 8, 9])
         self.host.wait_metric("streamit_forwarder_lost_records_total", 6)
 
+    def test_the_alarm_ends_when_all_waiting_records_are_deleted(self):
+        self.receiver.script = lambda request: 503
+        self.begin(partitions=8)
+        for partition in range(8):
+            self.store(1, partition=partition)
+        self.wait_condition("forwarder_away")
+
+        for partition in range(8):
+            self.cli(self.host, "topic", "delete-records", "orders", "--partition", partition, "--before", 1)
+        harness.until("the alarm ends", lambda: "forwarder_away" not in conditions(self.host))
+        self.host.wait_metric("streamit_forwarder_lost_records_total", 8)
+
     def test_a_batch_passes_a_link_that_is_too_narrow_for_the_timeout(self):
         link = Uplink(bytes_per_s=100000)
         self.addCleanup(link.close)
@@ -320,6 +342,15 @@ class Refusals(ReceiverCase):
         self.assertEqual(self.receiver.values(0), [number for number in range(40) if number != 13])
         self.assertEqual(*(len({key(r) for r in self.receiver.requests}) for key in (lambda r: r.id, lambda r: r.body)))
         self.wait_healthy()
+
+    def test_a_refusal_counts_although_its_body_breaks_off(self):
+        cut = [b"HTTP/1.1 413 Too Large\r\nContent-Length: 10\r\n\r\ncut"]
+        self.receiver.script = lambda request: cut if request.offset == 0 else 200
+        self.begin(dead_letter_topic="dead")
+        self.create("dead")
+        self.store(1, 2)
+        self.assertEqual(self.receiver.wait_values(1), [2])
+        self.assertEqual(self.dead_letters(1)[0]["headers"]["__dlq.errors.message"], "HTTP status 413: cut")
 
     def test_dead_letters_and_their_guards(self):
         self.receiver.script = lambda request: (400, {}, b"no\nthanks") if -1 in request.values else 200
@@ -415,6 +446,15 @@ class Schemas(ReceiverCase):
         self.store(*(order(schema, number % 64) for number in range(300)))
         self.assertEqual(self.receiver.wait_values(300), [{"n" * 100: number % 64} for number in range(300)])
         self.assertLessEqual(max(len(request.body) for request in self.receiver.requests), 1024)
+
+    def test_a_batch_that_is_too_large_for_the_decoder_is_divided(self):
+        serde = 'serde: { memory_bytes_max = "96M"; };'  # it takes a quarter of that at once
+        self.begin(plugins=serde, topics="none")
+        for number in range(30):
+            self.store(b'{"n":%d,"pad":"%s"}' % (number, b"x" * 900000))
+        self.reload(plugins=serde, filter="n > 27", batch="lines", batch_bytes_max="32M", batch_wait_ms=2000)
+        self.assertEqual([value["n"] for value in self.receiver.wait_values(2)], [28, 29])
+        self.wait_lags(0)
 
     def test_a_registry_that_is_away_makes_no_dead_letters(self):
         registry = self.enterContext(Registry())
