@@ -169,9 +169,20 @@ static void on_each(void *ctx, const char *iface,
         .iface = {sizeof registry, STI_SCHEMAS_MAJOR, STI_SCHEMAS_MINOR, STI_SCHEMAS_ID, 0},
         .find = on_find,
         .add = on_add};
-
+    static bool is_retired;
     (void)ctx, (void)iface;
-    visit(arg, &(struct sti_binding){.vtable = &registry.iface});
+
+    /* Every other visit meets a reload, and finds no instance. */
+    is_retired = !is_retired;
+    if (!is_retired) {
+        visit(arg, &(struct sti_binding){.vtable = &registry.iface});
+    }
+}
+
+static uint32_t on_provider_count(void *ctx, const char *iface)
+{
+    (void)ctx, (void)iface;
+    return 1;
 }
 
 /* Only a value of one byte does not fit. */
@@ -209,7 +220,8 @@ static struct records_plugin *plugin_get(void)
     static const char *const names[] = {"x-kind"};
     static const struct records_conf conf = {
         .records_max = 8, .headers = {1, names}, .parameters = {1, names}};
-    static const struct sti_host host = {.each = on_each, .clock_us = on_clock};
+    static const struct sti_host host = {
+        .each = on_each, .provider_count = on_provider_count, .clock_us = on_clock};
     static const struct sti_gateway gateway = {.authorize = on_authorize};
     static const struct sti_serde serde = {.encode = on_encode};
     static struct records_plugin plugin = {.host = &host,
