@@ -9,7 +9,7 @@
  * What a turn has not delivered is dropped, and read from the log again.
  *
  * The sink's strand owns everything, except that a slot belongs to streamit.serde while it is
- * DECODING, and to the sender's thread while it is SENDING. A store to `stage` passes it on.
+ * DECODING, and to its sender's thread while it is SENDING. A store to `stage` passes it on.
  */
 #ifndef STREAMIT_FORWARDER_HTTP_FORWARDER_H
 #define STREAMIT_FORWARDER_HTTP_FORWARDER_H
@@ -25,6 +25,9 @@
 
 #define HOOK_GROUP_PREFIX STI_PLUGIN_GROUP_PREFIX "forwarder."
 #define HOOK_SECOND_US    UINT64_C(1000000)
+
+/* libcurl needs about twice the CPU time for a request that a fast receiver needs. */
+enum { HOOK_SENDERS_MAX = 2 };
 
 enum hook_stage {
     HOOK_FREE,
@@ -88,6 +91,14 @@ struct hook_slot {
     uint32_t doublings;                 /* that of the source */
     struct hook_response response;      /* to the last request */
     struct hook_transfer *transfer;
+    struct hook_sender *sender; /* always the same one */
+};
+
+/* A thread, with the connections of its slots. */
+struct hook_sender {
+    struct hook_forwarder *fwd;
+    CURLM *multi;
+    pthread_t thread;
 };
 
 struct hook_forwarder {
@@ -114,8 +125,8 @@ struct hook_forwarder {
     uint64_t warning_bit;
 
     /* sender.c */
-    CURLM *multi;
-    pthread_t sender;
+    struct hook_sender senders[HOOK_SENDERS_MAX];
+    size_t sender_count;
     _Atomic bool is_stopping;
     _Atomic uint64_t quiet_us; /* a Retry-After forbids all requests until then */
 };
@@ -178,11 +189,11 @@ void hook_decode_report(struct hook_forwarder *fwd);
 
 /* ---- sender.c ------------------------------------------------------------------------------- */
 
-/* Start the thread, which sends the requests of each slot that is SENDING, one after the other. */
+/* Start the threads, which send the requests of each slot that is SENDING, one after the other. */
 int hook_sender_start(struct hook_forwarder *fwd, struct sti_err *err);
-/* End the thread and its connections. After the last step. */
+/* End the threads and their connections. After the last step. */
 void hook_sender_stop(struct hook_forwarder *fwd);
-/* Let it look at the slots again. */
-void hook_sender_wake(struct hook_forwarder *fwd);
+/* Let one look at its slots again. */
+void hook_sender_wake(struct hook_sender *sender);
 
 #endif /* STREAMIT_FORWARDER_HTTP_FORWARDER_H */

@@ -1,6 +1,6 @@
-/* sender.c -- the thread that signs and sends requests, with libcurl's multi interface.
+/* sender.c -- the threads that sign and send requests, with libcurl's multi interface.
  *
- * It sends the next request of a slot as soon as the last one is delivered, without a trip to the
+ * Each sends the next request of a slot as soon as the last one is delivered, without a trip to the
  * strand. It gives the slot back after the last request, the first failure, or one second. So other
  * partitions get their turns, and one that moves to another node has nothing in flight by then.
  */
@@ -129,13 +129,13 @@ static bool request_begin(struct hook_slot *slot, const struct hook_request *req
     transfer->is_running = lines_link(slot, request, body) && SET(HTTPHEADER, transfer->lines) &&
                            SET(POSTFIELDSIZE_LARGE, (curl_off_t)request->body_len) &&
                            SET(POSTFIELDS, body) && SET(TIMEOUT_MS, timeout_ms_of(slot, request)) &&
-                           curl_multi_add_handle(slot->fwd->multi, curl) == CURLM_OK;
+                           curl_multi_add_handle(slot->sender->multi, curl) == CURLM_OK;
     return transfer->is_running;
 }
 
 static void request_end(struct hook_slot *slot)
 {
-    (void)curl_multi_remove_handle(slot->fwd->multi, slot->transfer->curl);
+    (void)curl_multi_remove_handle(slot->sender->multi, slot->transfer->curl);
     slot->transfer->is_running = false;
 }
 
@@ -157,7 +157,11 @@ static void retry_after_obey(struct hook_slot *slot)
     uint32_t wait_s = hook_retry_after_s(header->value, date, sti_now_ms(fwd->sink.host) / 1000);
     uint64_t quiet_us = sti_now_us(fwd->sink.host) + wait_s * HOOK_SECOND_US;
     slot->response.retry_after_s = wait_s;
-    fwd->quiet_us = MAX(fwd->quiet_us, quiet_us);
+
+    uint64_t old_us = fwd->quiet_us;
+    while (old_us < quiet_us && !atomic_compare_exchange_weak(&fwd->quiet_us, &old_us, quiet_us)) {
+        /* Another sender has changed it. */
+    }
 }
 
 static void response_judge(struct hook_slot *slot, CURLcode code)
@@ -218,10 +222,12 @@ static void turn_continue(struct hook_slot *slot, uint64_t now_us)
 }
 
 /* Begin the turns that the strand has handed over, and end those that it has aborted. */
-static void slots_visit(struct hook_forwarder *fwd)
+static void slots_visit(const struct hook_sender *sender)
 {
+    const struct hook_forwarder *fwd = sender->fwd;
+
     for (struct hook_slot *slot = fwd->slots; slot < fwd->slots + fwd->slot_count; slot++) {
-        if (slot->stage != HOOK_SENDING) {
+        if (slot->sender != sender || slot->stage != HOOK_SENDING) {
             continue;
         }
 
@@ -237,13 +243,13 @@ static void slots_visit(struct hook_forwarder *fwd)
 }
 
 /* @return true if a request has ended */
-static bool results_take(struct hook_forwarder *fwd)
+static bool results_take(const struct hook_sender *sender)
 {
     const CURLMsg *message;
     bool has_result = false;
     int left;
 
-    while ((message = curl_multi_info_read(fwd->multi, &left)) != NULL) {
+    while ((message = curl_multi_info_read(sender->multi, &left)) != NULL) {
         char *pointer = NULL;
         (void)curl_easy_getinfo(message->easy_handle, CURLINFO_PRIVATE, &pointer);
         struct hook_slot *slot = (void *)pointer;
@@ -257,22 +263,22 @@ static bool results_take(struct hook_forwarder *fwd)
         }
 
         slot->delivered_count++;
-        turn_continue(slot, sti_now_us(fwd->sink.host));
+        turn_continue(slot, sti_now_us(sender->fwd->sink.host));
     }
     return has_result;
 }
 
 static void *sender_main(void *arg)
 {
-    struct hook_forwarder *fwd = arg;
+    const struct hook_sender *sender = arg;
     int running;
 
     (void)pthread_setname_np(pthread_self(), "forwarder_http");
-    while (!fwd->is_stopping) {
-        slots_visit(fwd);
-        (void)curl_multi_perform(fwd->multi, &running);
-        if (!results_take(fwd)) {
-            (void)curl_multi_poll(fwd->multi, NULL, 0, INT_MAX, NULL);
+    while (!sender->fwd->is_stopping) {
+        slots_visit(sender);
+        (void)curl_multi_perform(sender->multi, &running);
+        if (!results_take(sender)) {
+            (void)curl_multi_poll(sender->multi, NULL, 0, INT_MAX, NULL);
         }
     }
     return NULL;
@@ -280,50 +286,73 @@ static void *sender_main(void *arg)
 
 /* ---- lifecycle ------------------------------------------------------------------------------ */
 
-void hook_sender_wake(struct hook_forwarder *fwd)
+void hook_sender_wake(struct hook_sender *sender)
 {
-    (void)curl_multi_wakeup(fwd->multi);
+    (void)curl_multi_wakeup(sender->multi);
 }
 
-static void handles_free(struct hook_forwarder *fwd)
+/* @return false if libcurl refuses an option */
+static bool handles_new(struct hook_forwarder *fwd)
 {
-    for (size_t i = 0; i < fwd->slot_count; i++) {
-        curl_easy_cleanup(fwd->slots[i].transfer->curl); /* this also ends its request */
-        curl_url_cleanup(fwd->slots[i].transfer->url);
-        free(fwd->slots[i].transfer);
+    bool is_set = true;
+
+    fwd->sender_count = MIN(fwd->slot_count, HOOK_SENDERS_MAX);
+    for (size_t i = 0; i < fwd->sender_count; i++) {
+        long own_count = (long)howmany(fwd->slot_count - i, fwd->sender_count);
+        CURLM *multi = sti_xcheck(curl_multi_init());
+        fwd->senders[i] = (struct hook_sender){.fwd = fwd, .multi = multi};
+        is_set &= curl_multi_setopt(multi, CURLMOPT_MAXCONNECTS, own_count) == CURLM_OK;
     }
-    (void)curl_multi_cleanup(fwd->multi);
-}
 
-int hook_sender_start(struct hook_forwarder *fwd, struct sti_err *err)
-{
-    fwd->multi = sti_xcheck(curl_multi_init());
-    bool is_set =
-        curl_multi_setopt(fwd->multi, CURLMOPT_MAXCONNECTS, (long)fwd->slot_count) == CURLM_OK;
-
-    for (struct hook_slot *slot = fwd->slots; slot < fwd->slots + fwd->slot_count; slot++) {
+    /* The first free slot gets a turn, so neighbours have different senders. */
+    for (size_t i = 0; i < fwd->slot_count; i++) {
+        struct hook_slot *slot = &fwd->slots[i];
+        slot->sender = &fwd->senders[i % fwd->sender_count];
         slot->transfer = sti_xcalloc(1, sizeof *slot->transfer);
         slot->transfer->curl = sti_xcheck(curl_easy_init());
         slot->transfer->url = sti_xcheck(curl_url());
         is_set &= options_set(slot, slot->transfer->curl);
     }
-    if (!is_set) {
-        handles_free(fwd);
+    return is_set;
+}
+
+/* End the threads that were started, and free the handles of all. */
+static void senders_end(struct hook_forwarder *fwd, size_t started_count)
+{
+    fwd->is_stopping = true;
+    for (size_t i = 0; i < started_count; i++) {
+        hook_sender_wake(&fwd->senders[i]);
+        (void)pthread_join(fwd->senders[i].thread, NULL);
+    }
+
+    for (size_t i = 0; i < fwd->slot_count; i++) {
+        curl_easy_cleanup(fwd->slots[i].transfer->curl); /* this also ends its request */
+        curl_url_cleanup(fwd->slots[i].transfer->url);
+        free(fwd->slots[i].transfer);
+    }
+    for (size_t i = 0; i < fwd->sender_count; i++) {
+        (void)curl_multi_cleanup(fwd->senders[i].multi);
+    }
+}
+
+int hook_sender_start(struct hook_forwarder *fwd, struct sti_err *err)
+{
+    if (!handles_new(fwd)) {
+        senders_end(fwd, 0);
         return sti_err_set(err, STI_E_UNSUPPORTED, "libcurl lacks an option that is needed");
     }
 
-    int error = pthread_create(&fwd->sender, NULL, sender_main, fwd);
-    if (error != 0) {
-        handles_free(fwd);
-        return sti_err_set(err, STI_E_NO_MEMORY, "cannot start a thread: %s", strerror(error));
+    for (size_t i = 0; i < fwd->sender_count; i++) {
+        int error = pthread_create(&fwd->senders[i].thread, NULL, sender_main, &fwd->senders[i]);
+        if (error != 0) {
+            senders_end(fwd, i);
+            return sti_err_set(err, STI_E_NO_MEMORY, "cannot start a thread: %s", strerror(error));
+        }
     }
     return STI_OK;
 }
 
 void hook_sender_stop(struct hook_forwarder *fwd)
 {
-    fwd->is_stopping = true;
-    hook_sender_wake(fwd);
-    (void)pthread_join(fwd->sender, NULL);
-    handles_free(fwd);
+    senders_end(fwd, fwd->sender_count);
 }

@@ -314,7 +314,7 @@ static bool turn_pass(struct hook_slot *slot)
     }
 
     slot->stage = HOOK_SENDING;
-    hook_sender_wake(slot->fwd);
+    hook_sender_wake(slot->sender);
     return true;
 }
 
@@ -396,7 +396,7 @@ static void on_revoked(struct sti_sink_partition *part)
     if (slot->stage == HOOK_GATHERING) {
         turn_end(slot);
     }
-    hook_sender_wake(hook_of(source));
+    hook_sender_wake(slot->sender);
 }
 
 static void on_deleted(struct sti_sink_partition *part)

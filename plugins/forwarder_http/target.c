@@ -247,16 +247,16 @@ bool hook_target_sign(const struct hook_target *target, const char *id, int64_t 
     char *at = stpcpy(out, "webhook-signature:");
 
     for (size_t i = 0; i < target->key_count; i++) {
-        EVP_MAC_CTX *ctx = target->keys[i];
+        EVP_MAC_CTX *ctx = EVP_MAC_CTX_dup(target->keys[i]);
         uint8_t digest[DIGEST_LEN];
         size_t digest_len;
 
-        /* Without a key, EVP_MAC_init begins again with the last one. */
-        if (EVP_MAC_init(ctx, NULL, 0, NULL) != 1 ||
-            EVP_MAC_update(ctx, (const uint8_t *)id, strlen(id)) != 1 ||
-            EVP_MAC_update(ctx, (const uint8_t *)middle, (size_t)middle_len) != 1 ||
-            EVP_MAC_update(ctx, body, len) != 1 ||
-            EVP_MAC_final(ctx, digest, &digest_len, sizeof digest) != 1) {
+        bool is_signed = ctx != NULL && EVP_MAC_update(ctx, (const uint8_t *)id, strlen(id)) == 1 &&
+                         EVP_MAC_update(ctx, (const uint8_t *)middle, (size_t)middle_len) == 1 &&
+                         EVP_MAC_update(ctx, body, len) == 1 &&
+                         EVP_MAC_final(ctx, digest, &digest_len, sizeof digest) == 1;
+        EVP_MAC_CTX_free(ctx);
+        if (!is_signed) {
             return false;
         }
 

@@ -40,7 +40,7 @@ bool hook_target_has_header(const struct hook_target *target, const char *name, 
 /* True if a text can be the value of a header as it is. */
 bool hook_is_header_value(const void *text, size_t len);
 
-/* Write the header webhook-signature of Standard Webhooks. One thread at a time.
+/* Write the header webhook-signature of Standard Webhooks. Several threads may do so at once.
  * @return false if OpenSSL fails */
 bool hook_target_sign(const struct hook_target *target, const char *id, int64_t timestamp_s,
                       const void *body, size_t len, char out[HOOK_SIGNATURE_SIZE]);
