@@ -2,8 +2,8 @@
 
     receiver = Receiver(lambda request: 400 if b"bad" in request.body else 200)
 
-A script returns a status; (status, headers) or (status, headers, body); HANG or DROP; or an iterator of bytes, which are
-sent as they are. `receiver.script` may be replaced at any time.
+A script returns a status; (status, headers) or (status, headers, body); HANG or DROP; or an iterator of bytes, which
+are sent as they are. `receiver.script` may be replaced at any time.
 """
 
 import base64
@@ -113,7 +113,7 @@ class _Server(http.server.ThreadingHTTPServer):
 
 
 class Receiver:
-    """With `pair`, a certificate and its key, it uses TLS. It listens from the start; `close` and `open` keep the port."""
+    """With `pair`, a certificate and its key, it uses TLS. It listens at once; `close` and `open` keep the port."""
 
     def __init__(self, script=lambda request: 200, pair=None):
         self.script, self.requests, self.port = script, [], harness.reserve_port()
