@@ -321,7 +321,7 @@ static bool turn_pass(struct hook_slot *slot)
     }
 
     slot->stage = HOOK_SENDING;
-    hook_sender_wake(slot->fwd);
+    hook_sender_wake(slot->sender);
     return true;
 }
 
@@ -403,7 +403,7 @@ static void on_revoked(struct sti_sink_partition *part)
     if (slot->stage == HOOK_GATHERING) {
         turn_end(slot);
     }
-    hook_sender_wake(hook_of(source));
+    hook_sender_wake(slot->sender);
 }
 
 static void on_deleted(struct sti_sink_partition *part)
