@@ -89,11 +89,18 @@ static void turns_give(struct hook_forwarder *fwd)
 
     for (struct hook_source *next; source != NULL && slot != NULL; source = next) {
         next = TAILQ_NEXT(source, in_queue);
-        if (hook_source_is_due(source)) {
+        if (!hook_source_is_due(source)) {
+            continue;
+        }
+
+        /* If its records are gone, it would block the slot. It asks again with the next one. */
+        if (fwd->sink.gateway->lag(source->part.handle) == 0) {
+            dequeue(source);
+        } else {
             turn_begin(slot, source);
-            sti_sink_resume(&source->part);
             slot = free_slot_of(fwd);
         }
+        sti_sink_resume(&source->part);
     }
 }
 
@@ -314,7 +321,7 @@ static bool turn_pass(struct hook_slot *slot)
     }
 
     slot->stage = HOOK_SENDING;
-    hook_sender_wake(slot->fwd);
+    hook_sender_wake(slot->sender);
     return true;
 }
 
@@ -396,14 +403,16 @@ static void on_revoked(struct sti_sink_partition *part)
     if (slot->stage == HOOK_GATHERING) {
         turn_end(slot);
     }
-    hook_sender_wake(hook_of(source));
+    hook_sender_wake(slot->sender);
 }
 
 static void on_deleted(struct sti_sink_partition *part)
 {
     struct hook_source *source = (struct hook_source *)part;
 
-    if (source->slot == NULL && source->last_max < part->deleted_end) {
+    /* A turn that has records decides this at its end. A retry may get none. */
+    bool has_records = source->slot != NULL && source->slot->first >= 0;
+    if (!has_records && source->last_max < part->deleted_end) {
         hook_source_clear(source);
     }
 }
