@@ -201,17 +201,18 @@ static struct serde_miss miss_of(const struct serde_reader *reader, enum express
         return (struct serde_miss){0};
     }
     if (part->err.code != STI_OK) {
-        return (struct serde_miss){name, part->err.msg, true, true, outage_of(part)};
+        return (struct serde_miss){name, part->err.msg, true, true, outage_of(part), false};
     }
 
     /* A binary key, such as an integer, often only looks as if it had an id. */
     bool has_id = part->has_id && !part->is_json && (part->id.has_guid || part->id.number != 0);
     if (has_id && (which == SUBJECT_VALUE || seen->is_not_json)) {
-        return (struct serde_miss){name, "it is not JSON, and its schema is not available", true,
-                                   false, NULL};
+        return (struct serde_miss){
+            name, "it is not JSON, and its schema is not available", true, false, NULL, false};
     }
-    return seen->is_not_json ? (struct serde_miss){name, "it is not JSON", false, false, NULL}
-                             : (struct serde_miss){0};
+    return seen->is_not_json
+               ? (struct serde_miss){name, "it is not JSON", false, false, NULL, false}
+               : (struct serde_miss){0};
 }
 
 bool serde_reader_matches(struct serde_reader *reader, struct expression *filter,
@@ -228,5 +229,10 @@ bool serde_reader_matches(struct serde_reader *reader, struct expression *filter
         of_key.outage != NULL) {
         *miss = of_key;
     }
+
+    /* A text that is found in one part is a match, whatever the other one has. */
+    const struct expression_part *seen = reader->input.parts;
+    miss->is_unknown = seen[SUBJECT_KEY].is_not_json || seen[SUBJECT_VALUE].is_not_json ||
+                       (!matches && miss->is_undecoded);
     return matches;
 }

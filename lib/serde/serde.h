@@ -193,6 +193,7 @@ struct serde_miss {
     bool has_error;     /* `reason` is that of serde_part.err */
     /* Why a schema that the filter has needed could not be fetched, if it may exist; or NULL. */
     const struct sti_err *outage;
+    bool is_unknown; /* the verdict may be wrong, be it a match or not */
 };
 
 /* True if the record matches a filter, and those that follow it by `next`. NULL matches all. */

@@ -156,7 +156,8 @@ static const struct sti_serde_part *culprit_of(const struct hook_conf *conf,
                                                const struct sti_serde_row *row)
 {
     if (row->is_undecided) {
-        return row->value.status != STI_OK ? &row->value : &row->key;
+        bool is_key = row->value.status == STI_OK && row->key.status != STI_OK;
+        return is_key ? &row->key : &row->value;
     }
     if (!conf->decodes) {
         return NULL;
@@ -179,6 +180,14 @@ static bool row_add(struct hook_slot *slot, const struct sti_serde_row *row)
     /* A missing right is not the fault of a record. */
     if (culprit != NULL && culprit->status == STI_E_PERMISSION_DENIED) {
         (void)sti_err_set(&slot->decode_err, culprit->status, "%s", culprit->error);
+        return false;
+    }
+    if (culprit != NULL && row->is_undecided) {
+        bool is_either = culprit->status == STI_OK && key->data != NULL;
+        (void)snprintf(slot->parcel.flaw, sizeof slot->parcel.flaw,
+                       "the filter cannot read its %s%s: %s", is_either ? "key or " : "",
+                       culprit == key ? "key" : "value",
+                       culprit->status == STI_OK ? "it is not JSON" : culprit->error);
         return false;
     }
     if (culprit != NULL) {
@@ -259,15 +268,6 @@ static void result_take(struct hook_slot *slot)
         memcpy(fwd->warning, slot->warning, sizeof fwd->warning);
         fwd->warning_bit = slot->warning_bit;
     }
-    if (call->undecided_count > 0 && call->undecided_offset < slot->next) {
-        sti_log(fwd->sink.host, STI_LOG_WARN, "forwarder_filter_undecided",
-                "the filter could not read some records, so they may be left out",
-                STI_F_STR("topic", slot->parcel.topic),
-                STI_F_INT("partition", slot->parcel.partition),
-                STI_F_INT("offset", call->undecided_offset),
-                STI_F_UINT("records", call->undecided_count),
-                STI_F_STR("reason", call->undecided_err.msg));
-    }
 }
 
 bool hook_decode_continue(struct hook_slot *slot)
@@ -285,7 +285,8 @@ bool hook_decode_continue(struct hook_slot *slot)
 
     slot->request = request_of(fwd);
     *call = (struct sti_serde_decode){.struct_size = sizeof *call,
-                                      .flags = STI_SERDE_PARTS | STI_SERDE_UNDECIDED,
+                                      .flags = STI_SERDE_PARTS | STI_SERDE_UNDECIDED |
+                                               STI_SERDE_NOT_JSON,
                                       .request = &slot->request,
                                       .topic = slot->parcel.topic,
                                       .filter = fwd->conf->filter,

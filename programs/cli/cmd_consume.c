@@ -505,6 +505,20 @@ static void fail_at(struct consume *c, const struct sti_records *records, size_t
     failed(c, err.code, &err);
 }
 
+/* End the command at a record that the filter could not read. The filter has printed why. */
+static void fail_unread(struct consume *c, const struct sti_records *records, size_t index)
+{
+    struct sti_err err;
+
+    (void)sti_err_set(
+        &err, STI_E_PRECONDITION,
+        "--filter cannot read it. To skip it, run `streamit group reset %s --topic %s "
+        "--partition %d --to %lld`",
+        c->selection.common.group, records->topic, records->partition,
+        (long long)records->records[index].offset + 1);
+    fail_at(c, records, index, &err);
+}
+
 static void format_record(struct reader *r, const struct sti_records *records, size_t index)
 {
     if (r->all->filter == NULL) { /* otherwise it is decoded already */
@@ -629,15 +643,19 @@ static size_t emit_matches(struct reader *r, const struct sti_records *records, 
 
     for (; i < first + count && !stopping(c); i++) {
         const struct sti_record *record = &records->records[i];
-        const struct sti_err *outage = NULL;
+        struct serde_miss miss = {0};
         serde_reader_start(&r->shown, record);
         bool matches =
             is_in_time_range(c, record) &&
-            (c->filter == NULL || cli_filter_matches(c->filter, &r->shown, records, &outage));
+            (c->filter == NULL || cli_filter_matches(c->filter, &r->shown, records, &miss));
 
         /* A group would commit the record, and never see whether it matches. */
-        if (outage != NULL && c->selection.common.group != NULL) {
-            fail_at(c, records, i, outage);
+        if (miss.outage != NULL && c->selection.common.group != NULL) {
+            fail_at(c, records, i, miss.outage);
+            break;
+        }
+        if (miss.is_unknown && c->exec.command != NULL) {
+            fail_unread(c, records, i);
             break;
         }
         if (matches && emit(r, records, i, 1) == 0) {

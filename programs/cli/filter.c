@@ -41,7 +41,7 @@ static enum expression_subject subject_of(const struct serde_miss *miss)
 }
 
 bool cli_filter_matches(struct cli_filter *filter, struct serde_reader *reader,
-                        const struct sti_records *from, const struct sti_err **outage)
+                        const struct sti_records *from, struct serde_miss *out)
 {
     struct serde_miss miss;
     bool matches = serde_reader_matches(reader, filter->trees, &miss);
@@ -57,7 +57,7 @@ bool cli_filter_matches(struct cli_filter *filter, struct serde_reader *reader,
             miss.part, (long long)reader->record->offset, from->topic, from->partition, miss.reason,
             needs_schema ? "; Avro and Protobuf need their schema: see --schema-registry" : "");
     }
-    *outage = miss.outage;
+    *out = miss;
     return matches;
 }
 

@@ -13,9 +13,9 @@ struct cli_filter;
 bool cli_filter_add(const struct cli *cli, struct cli_filter **filter, const char *text);
 void cli_filter_free(struct cli_filter *filter);
 /* True if the record of a reader matches; `filter` is not NULL. It warns of the first record that it
- * cannot read, and counts them all. @param outage  out: as in struct serde_miss @thread any */
+ * cannot read, and counts them all. @thread any */
 bool cli_filter_matches(struct cli_filter *filter, struct serde_reader *reader,
-                        const struct sti_records *from, const struct sti_err **outage);
+                        const struct sti_records *from, struct serde_miss *out);
 /* Warn of what was not read, and of conditions that could not match. Call it after the last record. */
 void cli_filter_review(const struct cli_filter *filter);
 

@@ -117,6 +117,22 @@ class Batches(ExecCase):
         self.assertEqual(b"".join(self.batches()), lines(range(40, 60)))
         self.assertEqual(self.committed(), [100, 0])
 
+    def test_the_group_stays_at_a_record_that_the_filter_cannot_read(self):
+        self.produce(b'{"n":1}\n{"n":2,"x":NaN}\n{"n":3}\n')
+        options = "--filter", "n > 0", "--format", "%o"
+        result = self.consume("cat >> out", *options, status=1)
+        self.assertIn("the group stays at offset 1 of t-0", result.err)
+        self.assertEqual((self.numbers(), self.committed()), ([0], [1, 0]))
+
+        self.cli(self.server, *result.err.partition("`streamit ")[2].partition("`")[0].split())
+        self.consume("cat >> out", *options)
+        self.assertEqual(self.numbers(), [0, 2])
+
+        # Without --exec, it is left out with a warning.
+        result = self.cli(self.server, "consume", "t", "--group", "h", "--from", "beginning", "-e", *options)
+        self.assertEqual(result.out.split(), ["0", "2"])
+        self.assertIn("warning: --filter cannot read the value at offset 1 of t-0", result.err)
+
     def test_until_and_json(self):
         self.produce(lines(range(10)))
         result = self.consume("cat", "--until", 4, "--batch-records", 3, "--json")

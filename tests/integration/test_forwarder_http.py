@@ -433,9 +433,9 @@ class Schemas(ReceiverCase):
         self.store(*(order(schema, number) for number in range(62)), *broken, b"text", b'{"id": 70}', order(schema, 1))
         self.wait_lags(0)
         self.assertEqual(self.receiver.values(), [{"id": 61}, {"id": 70}])
-        messages = [row["headers"]["__dlq.errors.message"] for row in self.dead_letters(4)]
-        self.assertEqual([message[:27] for message in messages], ["its value cannot be decoded"] * 4)
-        self.host.wait_log("forwarder_filter_undecided", offset=69)
+        messages = [row["headers"]["__dlq.errors.message"] for row in self.dead_letters(5)]
+        expected = ["its value cannot be decoded"] * 2 + ["the filter cannot read its "] * 3
+        self.assertEqual([message[:27] for message in messages], expected)
 
         self.reload(**options, filter="idd > 60")
         self.store(order(schema, 63))
@@ -445,6 +445,22 @@ class Schemas(ReceiverCase):
         self.receiver.requests.clear()
         self.store(*broken)
         self.assertEqual([request.body for request in self.receiver.wait_requests(2)], broken)
+
+    def test_a_record_that_the_filter_cannot_read_is_refused(self):
+        unread = [b'\xef\xbb\xbf{"total": 500}', b'{"total": 500, "by": "\xe9"}', b'{"total": 500, "tax": NaN}']
+        self.begin(filter="total > 490", dead_letter_topic="dead")
+        self.create("dead")
+        self.store(*unread, None, b'{"total": 1}', b'{"total": 491}')
+        self.assertEqual(self.receiver.wait_values(1), [{"total": 491}])
+        self.assertEqual(self.host.metric("streamit_forwarder_dead_letters_total", 0), 3)
+        self.assertEqual([row["headers"]["__dlq.errors.offset"] for row in self.dead_letters(3)], ["0", "1", "2"])
+        self.wait_lags(0)
+
+        # A negation does not make the verdict known.
+        self.reload(filter="not total > 490")
+        self.store(unread[0])
+        self.wait_condition("forwarder_record_refused", "offset 6 .*the filter cannot read its value: it is not JSON")
+        self.wait_lags(1)
 
     def test_a_record_that_cannot_be_decoded_stops_its_partition_until_it_is_skipped(self):
         self.begin(plugins=instances())

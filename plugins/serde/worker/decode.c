@@ -178,7 +178,8 @@ static bool record_scan(struct scan *scan, const struct sti_record *record)
         matches = serde_reader_matches(&scan->reader, scan->filter, &miss);
     }
 
-    bool is_undecided = !matches && miss.part != NULL && miss.is_undecoded;
+    bool is_undecided = (!matches && miss.is_undecoded) ||
+                        (miss.is_unknown && (job->request.flags & STI_SERDE_NOT_JSON) != 0);
     bool has_row = matches || (is_undecided && (job->request.flags & STI_SERDE_UNDECIDED) != 0);
     if (has_row) {
         (void)serde_reader_part(&scan->reader, SUBJECT_KEY);

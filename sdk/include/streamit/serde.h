@@ -70,6 +70,8 @@ struct sti_serde_row {
 #define STI_SERDE_INTEGER_KEY 0x4u /* keys are big-endian integers, as with --key-as integer */
 /* Also visit the records that the filter has not matched because they cannot be decoded. */
 #define STI_SERDE_UNDECIDED 0x8u
+/* With it, also those whose fields the filter needs but that are not JSON, even if they match. */
+#define STI_SERDE_NOT_JSON 0x10u
 
 /* Decode the records of one partition. Without batches, it only checks the filter. */
 struct sti_serde_decode {
