@@ -105,6 +105,37 @@ static bool names_schema(const struct sti_record *record, bool is_key)
             sti_schema_id_header(record, is_key, &len) != NULL);
 }
 
+/* True if the producer has said that the value has no schema, whatever its first bytes are. A
+ * registry that lacks an id proves nothing: it may be the wrong one, or be restored later. */
+static bool is_opaque(const uint8_t *headers, uint32_t headers_len)
+{
+    /* Parts of the types that a value with a schema may have. The last one is curl's default. */
+    static const char *const words[] = {"avro",         "proto",  "json",      "schema",
+                                        "octet-stream", "binary", "urlencoded"};
+    const uint8_t *pos = headers, *value;
+    const char *name;
+    uint32_t name_len;
+    int64_t len;
+    char type[HOOK_TOPIC_SIZE] = "";
+
+    while (headers_len > 0 && sti_record_header_next(&pos, headers + headers_len, &name, &name_len,
+                                                     &value, &len) == STI_OK) {
+        if (len >= 0 && hook_is_named(name, name_len, "__value_schema_id")) {
+            return false;
+        }
+        if (len > 0 && hook_is_named(name, name_len, "content-type")) {
+            (void)snprintf(type, sizeof type, "%.*s", (int)len, (const char *)value);
+        }
+    }
+
+    for (size_t i = 0; i < sizeof words / sizeof words[0]; i++) {
+        if (strcasestr(type, words[i]) != NULL) {
+            return false;
+        }
+    }
+    return strchr(type, '/') != NULL;
+}
+
 bool hook_decode_is_needed(const struct hook_slot *slot, const struct sti_record *record)
 {
     const struct hook_conf *conf = slot->fwd->conf;
@@ -115,7 +146,7 @@ bool hook_decode_is_needed(const struct hook_slot *slot, const struct sti_record
     if (!conf->decodes || slot->fwd->serde.vtable == NULL) {
         return false;
     }
-    return names_schema(record, false) ||
+    return (names_schema(record, false) && !is_opaque(record->headers, record->headers_len)) ||
            (conf->batch == HOOK_BATCH_NONE && names_schema(record, true));
 }
 
@@ -166,7 +197,8 @@ static const struct sti_serde_part *culprit_of(const struct hook_conf *conf,
         return &row->key;
     }
 
-    bool is_fine = row->value.status == STI_OK || row->value.status == STI_E_UNSUPPORTED;
+    bool is_fine = row->value.status == STI_OK || row->value.status == STI_E_UNSUPPORTED ||
+                   is_opaque(row->headers, row->headers_len);
     return is_fine ? NULL : &row->value;
 }
 
@@ -191,13 +223,16 @@ static bool row_add(struct hook_slot *slot, const struct sti_serde_row *row)
         return false;
     }
     if (culprit != NULL) {
-        (void)snprintf(slot->parcel.flaw, sizeof slot->parcel.flaw, "its %s cannot be decoded: %s",
-                       culprit == key ? "key" : "value", culprit->error);
+        (void)snprintf(
+            slot->parcel.flaw, sizeof slot->parcel.flaw,
+            "its value cannot be decoded (if the values have no schema, set decode = false): %s",
+            culprit->error);
         return false;
     }
 
     bool has_key_json = conf->decodes && key->json != NULL;
-    bool has_json = conf->decodes && value->json != NULL;
+    bool has_json =
+        conf->decodes && value->json != NULL && !is_opaque(row->headers, row->headers_len);
     const struct sti_record record = {.offset = row->offset,
                                       .timestamp = row->timestamp,
                                       .key = has_key_json ? (const uint8_t *)key->json : key->data,

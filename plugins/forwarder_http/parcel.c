@@ -142,7 +142,7 @@ static bool is_json(const uint8_t *value, size_t len)
 
 /* ---- a request for each record -------------------------------------------------------------- */
 
-static bool is_named(const char *name, size_t len, const char *wanted)
+bool hook_is_named(const char *name, size_t len, const char *wanted)
 {
     return len == strlen(wanted) && strncasecmp(name, wanted, len) == 0;
 }
@@ -183,13 +183,13 @@ static void record_headers_put(struct hook_parcel *parcel, const struct sti_reco
         }
         attribute_put(parcel, name, name_len, value, (size_t)len);
 
-        bool is_trace =
-            is_named(name, name_len, "traceparent") || is_named(name, name_len, "tracestate");
+        bool is_trace = hook_is_named(name, name_len, "traceparent") ||
+                        hook_is_named(name, name_len, "tracestate");
         if (is_trace && hook_is_header_value(value, (size_t)len) &&
             !hook_target_has_header(parcel->target, name, name_len)) {
             put(parcel, name, name_len);
             line_put(parcel, ": ", value, (size_t)len);
-        } else if (is_named(name, name_len, "content-type") &&
+        } else if (hook_is_named(name, name_len, "content-type") &&
                    hook_is_header_value(value, (size_t)len)) {
             type = value;
             type_len = (size_t)len;

@@ -64,6 +64,9 @@ bool hook_parcel_add(struct hook_parcel *parcel, const struct sti_record *record
 /* End a batch. @return false if memory has run out */
 bool hook_parcel_seal(struct hook_parcel *parcel);
 
+/* True if the name of a header is `wanted`, in any case. */
+bool hook_is_named(const char *name, size_t len, const char *wanted);
+
 static inline uint32_t hook_parcel_count(const struct hook_parcel *parcel)
 {
     return (uint32_t)(parcel->requests.len / sizeof(struct hook_request));

@@ -174,7 +174,7 @@ const struct advice advice[] = {
      "Check the target and the network. Its address is the option `url`, or `to` with "
      "`properties`. The forwarder keeps trying."},
     {"forwarder_record_refused", true, "The later records of this partition wait.",
-     "Make the target accept the record; the forwarder keeps trying. Or give it up with the "
+     "Remove the cause in the reason above; the forwarder keeps trying. Or give it up with the "
      "command above. For a URL, the option `dead_letter_topic` sets such records aside."},
     {"forwarder_topic_refused", true, "The records for this target wait.",
      "For a URL, check the options `url`, `credentials`, `headers` and `secret`. For a centre, "

@@ -474,6 +474,35 @@ class Schemas(ReceiverCase):
         self.cli(self.host, *shlex.split(command))
         self.assertEqual(self.receiver.wait_values(2), [{"id": 1}, {"id": 3}])
 
+    def test_a_content_type_tells_bytes_from_a_schema_id(self):
+        self.begin(plugins=instances(), dead_letter_topic="dead")
+        self.create("dead")
+        with Api(self.host) as api:
+            schema = api.register("other-value", ORDER)
+
+        def typed(value, name, **others):
+            return pb.Record(value=value, headers=headers(**{"content-type": name}, **others))
+
+        opaque = [b"\0\0\0\x20ftypisom", b"\x01" * 20, order(schema, 1)]
+        for count, options in enumerate(({}, {"filter": "header.content-type ~ /"}), 1):
+            self.reload(plugins=instances(), dead_letter_topic="dead", **options)
+            self.receiver.requests.clear()
+            self.store(
+                typed(order(schema + 1, 1), b"application/octet-stream"),
+                typed(order(schema + 1, 1), b"application/vnd.order+Avro"),
+                *(typed(value, b"video/mp4") for value in opaque),
+                typed(b"\x04", b"video/mp4", __value_schema_id=framed(schema, b"")),
+            )
+            self.wait_lags(0)
+            self.assertEqual([request.body for request in self.receiver.requests], [*opaque, b'{"id":2}'])
+            self.assertEqual(self.receiver.requests[0].headers["content-type"], "video/mp4")
+            self.assertIn("decode = false", self.dead_letters(2 * count)[-1]["headers"]["__dlq.errors.message"])
+
+        self.reload(plugins=instances())
+        self.store(b"\0\0\x01\xa2\xe9\x11\x22\x33")
+        self.wait_condition("forwarder_record_refused", "decode = false")
+        self.assertNotIn("accept", self.cli(self.host, "doctor", status=None).out)
+
     def test_records_that_grow_by_decoding_are_all_sent_in_batches_of_the_limit(self):
         self.begin(plugins=instances(), batch="array", batch_bytes_max=1024)
         with Api(self.host) as api:
