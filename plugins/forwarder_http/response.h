@@ -22,6 +22,7 @@ enum {
 
 struct hook_response {
     enum hook_verdict verdict;
+    long status; /* 0: none */
     uint32_t retry_after_s;
     char reason[HOOK_REASON_SIZE];
 

@@ -185,6 +185,7 @@ static void response_judge(struct hook_slot *slot, CURLcode code)
         !(response->has_head && status >= 300)) {
         status = 0;
     }
+    response->status = status;
     response->verdict = hook_verdict_of(status);
     timeout_adapt(slot, code);
     if (response->verdict == HOOK_DELIVERED) {

@@ -29,6 +29,12 @@ static uint64_t retry_us_of(const struct hook_forwarder *fwd, uint64_t since_us,
     return fwd->sink.now_us + pause_us - pause_us * chance / 1024;
 }
 
+static bool has_lasted(const struct hook_source *source)
+{
+    return source->trouble_us != 0 &&
+           hook_of(source)->sink.now_us >= source->trouble_us + QUIET_S * HOOK_SECOND_US;
+}
+
 /* @return true if the trouble has lasted long enough for a report */
 static bool back_off(struct hook_source *source, uint64_t max_s)
 {
@@ -39,7 +45,7 @@ static bool back_off(struct hook_source *source, uint64_t max_s)
     }
     source->suspects_receiver = false;
     source->retry_us = retry_us_of(fwd, source->trouble_us, max_s);
-    return fwd->sink.now_us >= source->trouble_us + QUIET_S * HOOK_SECOND_US;
+    return has_lasted(source);
 }
 
 bool hook_source_is_due(struct hook_source *source)
@@ -142,17 +148,36 @@ static void target_report(struct hook_source *source, const char *reason, const 
     char detail[DETAIL_SIZE];
 
     (void)snprintf(detail, sizeof detail,
-                   "the receiver %.100s does not take the records of %.100s-%d (%.150s): %s",
+                   "the receiver %.100s does not take the records of %.100s-%d (%.100s): %.150s",
                    hook_of(source)->target.address, source->part.topic, source->part.index, reason,
                    remedy);
     sti_sink_report_obstacle(&source->part, STI_SINK_TARGET, 0, detail);
 }
 
-static void request_retry(struct hook_source *source, const struct hook_response *response)
+/* True if others were delivered since a source began to fail. */
+static bool fails_alone(const struct hook_source *source)
+{
+    return source->trouble_us != 0 && hook_of(source)->delivered_us > source->trouble_us;
+}
+
+/* True if a batch is searched for a record that the receiver fails on, as databases do. The halves
+ * have new ids, so a short failure or a gateway's error about all requests does not begin that. */
+static bool is_searched(const struct hook_source *source, const struct hook_response *response)
+{
+    bool is_suspect = response->status == 500 || (response->status > 500 && fails_alone(source));
+    return is_suspect && (source->records_max > 0 || has_lasted(source));
+}
+
+static void request_retry(struct hook_source *source, const struct hook_request *request,
+                          const struct hook_response *response)
 {
     struct hook_forwarder *fwd = hook_of(source);
-    bool is_alone = source->trouble_us != 0 && fwd->delivered_us > source->trouble_us;
+    bool is_alone = fails_alone(source);
     bool is_lasting = back_off(source, PAUSE_MAX_S);
+    const char *remedy = is_alone
+                             ? "it has taken others since, so look in its log for the cause"
+                             : "it may fail on all records, so look in its log before you skip one";
+    char detail[DETAIL_SIZE];
 
     source->suspects_receiver = !is_alone;
     if (!is_alone && fwd->failing_us == 0) {
@@ -164,16 +189,26 @@ static void request_retry(struct hook_source *source, const struct hook_response
         target_report(source, response->reason,
                       "check the options url, credentials, headers and secret. Redirects are not "
                       "followed");
-    } else if (!is_alone) {
+        return;
+    }
+
+    if (!is_alone) {
         fwd->sink.away_us = fwd->sink.away_us != 0 ? fwd->sink.away_us : fwd->sink.now_us;
         (void)snprintf(fwd->sink.last_error, sizeof fwd->sink.last_error,
                        response->retry_after_s > 0 ? "%s, with Retry-After" : "%s",
                        response->reason);
+    }
+
+    if (is_lasting && request->record_count == 1 && (is_alone || response->status >= 500)) {
+        (void)snprintf(detail, sizeof detail, "%s; %s", response->reason, remedy);
+        sti_sink_report_obstacle(&source->part, STI_SINK_RECORD, request->first, detail);
+    } else if (is_lasting && is_alone) {
+        (void)snprintf(detail, sizeof detail,
+                       "the batch has the offsets %" PRId64 " to %" PRId64 "; %s", request->first,
+                       request->last, remedy);
+        target_report(source, response->reason, detail);
+    } else if (!is_alone) {
         sti_sink_report_obstacle(&source->part, STI_SINK_CLEAR, 0, NULL);
-    } else if (is_lasting) {
-        target_report(
-            source, response->reason,
-            "it has taken others since, so look in its log for a record that it fails on");
     }
 }
 
@@ -188,6 +223,11 @@ void hook_source_failed(struct hook_source *source, const struct hook_request *r
     if (response->verdict == HOOK_REFUSED && request->record_count > 1) {
         receiver_responded(fwd);
         source->records_max = (request->record_count + 1) / 2;
+        return;
+    }
+    if (request->record_count > 1 && is_searched(source, response)) {
+        source->records_max = (request->record_count + 1) / 2;
+        source->suspects_receiver = false;
         return;
     }
 
@@ -205,6 +245,6 @@ void hook_source_failed(struct hook_source *source, const struct hook_request *r
         memcpy(refusal.reason, response->reason, sizeof refusal.reason);
         hook_source_refuse(source, &refusal);
     } else {
-        request_retry(source, response);
+        request_retry(source, request, response);
     }
 }

@@ -175,7 +175,7 @@ const struct advice advice[] = {
      "`properties`. The forwarder keeps trying."},
     {"forwarder_record_refused", true, "The later records of this partition wait.",
      "Remove the cause in the reason above; the forwarder keeps trying. Or give it up with the "
-     "command above. For a URL, the option `dead_letter_topic` sets such records aside."},
+     "command above. The log event forwarder_stopped has the command for each partition."},
     {"forwarder_topic_refused", true, "The records for this target wait.",
      "For a URL, check the options `url`, `credentials`, `headers` and `secret`. For a centre, "
      "check the option `target`, and that topic and its rights. The forwarder keeps trying."},

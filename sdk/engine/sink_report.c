@@ -160,7 +160,35 @@ void sti_sink_report_obstacle(struct sti_sink_partition *part, enum sti_sink_obs
     }
 }
 
-/* Show one stopped partition of each kind. The log has them all. @return the records that wait */
+/* Name the stopped partitions of a kind after the first one, as far as they fit. */
+static void others_append(const struct sti_sink *sink, enum sti_sink_obstacle kind,
+                          char detail[SINK_DETAIL_SIZE])
+{
+    uint32_t count = 0;
+
+    for (struct sti_sink_partition *part = sink->partitions; part != NULL; part = part->next) {
+        const struct sink_entry *entry = SINK_OWNER(sink_entry, part, part);
+        char offset[48] = "", place[SINK_DETAIL_SIZE];
+
+        if (entry->obstacle != kind || sink->gateway->lag(part->handle) <= 0 || count++ == 0) {
+            continue;
+        }
+        if (kind == STI_SINK_RECORD) {
+            (void)snprintf(offset, sizeof offset, "offset %" PRId64 " of ", entry->obstacle_offset);
+        }
+
+        size_t len = strlen(detail);
+        int place_len =
+            snprintf(place, sizeof place, "%s %s%s-%d", count == 2 ? ", among them" : ",", offset,
+                     part->topic, part->index);
+        if (len + (size_t)place_len >= SINK_DETAIL_SIZE) {
+            return;
+        }
+        memcpy(detail + len, place, (size_t)place_len + 1);
+    }
+}
+
+/* Explain one stopped partition of each kind. The log has them all. @return the records that wait */
 static uint64_t partitions_report(struct sti_sink *sink)
 {
     static const char *const names[OBSTACLES] = {[STI_SINK_RECORD] = "forwarder_record_refused",
@@ -190,6 +218,7 @@ static uint64_t partitions_report(struct sti_sink *sink)
             size_t len = strlen(detail);
             (void)snprintf(detail + len, sizeof detail - len, ". Other such partitions: %u",
                            counts[kind] - 1);
+            others_append(sink, (enum sti_sink_obstacle)kind, detail);
         }
         condition_set(sink, names[kind], detail);
         stopped += counts[kind];

@@ -275,7 +275,7 @@ class Failures(ReceiverCase):
         self.store(*range(50), partition=2)
         self.assertEqual(self.receiver.wait_values(50), list(range(50)))
 
-        self.wait_condition("forwarder_topic_refused", r"orders-1 \(HTTP status 500\)")
+        self.wait_condition("forwarder_record_refused", r"offset 0 of orders-1.*HTTP status 500.*has taken others")
         self.assertNotIn("forwarder_away", conditions(self.host))
         self.wait_lags(1, 1, 0)
 
@@ -361,6 +361,23 @@ class Refusals(ReceiverCase):
         self.assertEqual(self.receiver.values(0), [number for number in range(40) if number != 13])
         self.assertEqual(*(len({key(r) for r in self.receiver.requests}) for key in (lambda r: r.id, lambda r: r.body)))
         self.wait_healthy()
+
+    def test_records_that_always_get_a_500_are_found_and_named(self):
+        self.receiver.script = refusing(13, status=500)
+        self.begin(partitions=3, batch="lines", dead_letter_topic="dead")
+        self.create("dead")
+        for partition in range(3):
+            self.store(*range(partition, 20), partition=partition)
+        places = [rf"(?=.*offset {13 - partition} of orders-{partition})" for partition in range(3)]
+        self.wait_condition("forwarder_record_refused", "".join(places))
+        self.assertNotIn("credentials", self.cli(self.host, "doctor", status=None).out)
+
+        command = self.wait_condition("forwarder_record_refused", r"`streamit (.* --partition (\d) .*)`.*status 500")
+        self.cli(self.host, *shlex.split(command[1]))
+        skipped = int(command[2])
+        self.wait_lags(*(0 if partition == skipped else 7 for partition in range(3)))
+        self.assertEqual(self.receiver.values(skipped), [number for number in range(skipped, 20) if number != 13])
+        self.assertEqual(self.dead_letters(0), [])
 
     def test_a_refusal_counts_although_its_body_breaks_off(self):
         cut = [b"HTTP/1.1 413 Too Large\r\nContent-Length: 10\r\n\r\ncut"]
