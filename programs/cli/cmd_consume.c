@@ -99,9 +99,10 @@ struct consume {
     struct histogram latency_us;
     int status;
     bool pipe_closed;
-    bool exec_failed; /* no further command starts */
-    bool noted_early; /* a record before the time of --from was printed */
-    bool caught_up;   /* the group has read up to `ends` */
+    _Atomic bool *seems_new; /* by source: the group has neither offsets nor records; or NULL */
+    bool exec_failed;        /* no further command starts */
+    bool noted_early;        /* a record before the time of --from was printed */
+    bool caught_up;          /* the group has read up to `ends` */
     struct sti_err err;
     struct cli_progress *below; /* the progress line, if records go to the terminal too */
 };
@@ -701,6 +702,10 @@ static void handle(struct reader *r, const struct sti_records *records)
     size_t done = 0;
     bool must_poll = false;
 
+    if (c->seems_new != NULL && source != NULL && count > 0) {
+        c->seems_new[source - c->selection.sources] = false;
+    }
+
     /* One poll can fill many batches. If they take long, a rebalance must not wait for all. */
     do {
         done += (takes_all ? emit : emit_matches)(r, records, done, count - done);
@@ -1118,9 +1123,8 @@ static bool has_offsets(const struct sti_admin_group_description *group, const c
     return false;
 }
 
-/* Warn if --until-end will find nothing in a topic, because it is new to the group, which starts at
- * the end. */
-static void warn_of_new_group(const struct consume *c)
+/* Note the topics in which --until-end may find nothing, because they are new to the group. */
+static void new_topics_note(struct consume *c)
 {
     const struct selection *s = &c->selection;
     const char *name = s->common.group;
@@ -1130,16 +1134,29 @@ static void warn_of_new_group(const struct consume *c)
 
     struct sti_admin_group_description *group = NULL;
     int rc = sti_admin_describe_group(c->cli->client, name, &group, &(struct sti_err){0});
+    c->seems_new = xcalloc(s->source_count + 1, sizeof *c->seems_new);
     for (size_t i = 0; (rc == STI_OK || rc == STI_E_NOT_FOUND) && i < s->source_count; i++) {
-        if (!has_offsets(group, s->sources[i].topic)) {
-            cli_line(stderr,
-                     "warning: group %s has no offsets in %s, so it starts at the end. To read the "
-                     "existing records, use another group with --from beginning, or `streamit "
-                     "group reset`",
-                     name, s->sources[i].topic);
-        }
+        c->seems_new[i] = !has_offsets(group, s->sources[i].topic);
     }
     sti_admin_group_description_free(group);
+}
+
+/* Only the read shows where the group has started: in a topic that was deleted and created again,
+ * it has no offsets either, but starts at the beginning. */
+static void new_topics_warn(const struct consume *c)
+{
+    const struct selection *s = &c->selection;
+
+    for (size_t i = 0; c->seems_new != NULL && c->caught_up && i < s->source_count; i++) {
+        if (c->seems_new[i]) {
+            cli_line(
+                stderr,
+                "warning: group %s had no offsets in %s, so it has started at the end. To read the "
+                "existing records, use another group with --from beginning, or `streamit "
+                "group reset`",
+                s->common.group, s->sources[i].topic);
+        }
+    }
 }
 
 /* Return the number of readers to start. Without a group, each needs a partition of its own, but
@@ -1164,7 +1181,7 @@ static int consume_run(struct consume *c)
 
     int rc = selection_look_up(&c->selection, &err);
     if (rc == STI_OK) {
-        warn_of_new_group(c);
+        new_topics_note(c);
     }
 
     /* After a failed lookup, start no readers but still print the summary. */
@@ -1223,6 +1240,8 @@ static int consume_run(struct consume *c)
     free(readers);
     cli_progress_stop(progress);
     cli_filter_review(c->filter);
+    new_topics_warn(c);
+    free(c->seems_new);
 
     if (rc == STI_OK && c->status != STI_OK) {
         rc = c->status;

@@ -133,6 +133,17 @@ class Batches(ExecCase):
         self.assertEqual(result.out.split(), ["0", "2"])
         self.assertIn("warning: --filter cannot read the value at offset 1 of t-0", result.err)
 
+    def test_no_false_warning_after_the_topic_is_created_again(self):
+        words = "consume", "t", "-g", "g", "-e", "--exec", "cat"
+        self.produce(b"1\n")
+        self.assertIn("at the end", self.cli(self.server, *words).err)
+
+        self.cli(self.server, "topic", "delete", "t", "--yes")
+        self.cli(self.server, "topic", "create", "t", "--partitions", 2)
+        self.produce(b"2\n")
+        result = self.cli(self.server, *words)
+        self.assertEqual((result.out, "at the end" in result.err), ("2\n", False))
+
     def test_until_and_json(self):
         self.produce(lines(range(10)))
         result = self.consume("cat", "--until", 4, "--batch-records", 3, "--json")
