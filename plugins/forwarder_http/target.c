@@ -17,13 +17,28 @@
 #define NAME_CHARACTERS                                                                            \
     "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789!#$%&'*+-.^_`|~"
 
-enum { KEY_BYTES_MIN = 24, KEY_BYTES_MAX = 64, DIGEST_LEN = 32, HIDDEN_RUN = 5 };
+enum { KEY_BYTES_MIN = 24, KEY_BYTES_MAX = 64, DIGEST_LEN = 32, SHORT_RUN = 5, LONG_RUN = 12 };
 
 static void list_add(struct curl_slist **list, const char *text, size_t len)
 {
     char *copy = sti_xcheck(strndup(text, len));
     *list = sti_xcheck(curl_slist_append(*list, copy));
     free(copy);
+}
+
+/* Hide a text, and each piece between `separators`. Of NAME=VALUE, only the value is a piece. */
+static void secret_add(struct hook_target *target, const char *text, size_t len,
+                       const char *separators)
+{
+    list_add(&target->secrets, text, len);
+    for (size_t pos = 0, end; pos < len; pos = end + 1) {
+        end = MIN(pos + strcspn(text + pos, separators), len);
+        const char *equals = memchr(text + pos, '=', end - pos);
+        pos = equals != NULL ? (size_t)(equals - text) + 1 : pos;
+        if (end - pos >= SHORT_RUN && end - pos < len) {
+            list_add(&target->secrets, text + pos, end - pos);
+        }
+    }
 }
 
 /* ---- the URL -------------------------------------------------------------------------------- */
@@ -40,7 +55,7 @@ static void part_hide(struct hook_target *target, CURLU *url, CURLUPart part, un
 {
     char *text = NULL;
     if (curl_url_get(url, part, &text, flags) == CURLUE_OK && strcmp(text, "/") != 0) {
-        list_add(&target->secrets, text, strlen(text));
+        secret_add(target, text, strlen(text), "/&;");
     }
     curl_free(text);
 }
@@ -144,7 +159,7 @@ static const char *header_take(struct hook_target *target, const char *line, siz
     }
 
     list_add(&target->headers, line, len);
-    list_add(&target->secrets, line + value_pos, len - value_pos);
+    secret_add(target, line + value_pos, len - value_pos, " ,;");
     return NULL;
 }
 
@@ -302,6 +317,22 @@ void hook_target_fini(struct hook_target *target)
     curl_slist_free_all(target->secrets);
 }
 
+/* The length of the longest start of `text` that occurs in `secret`, if it gives that away; or 0. */
+static size_t hidden_len_of(const char *secret, const char *text, size_t len)
+{
+    size_t secret_len = strlen(secret), run = 0;
+    bool has_digit = false;
+
+    while (run < len && memmem(secret, secret_len, text, run + 1) != NULL) {
+        has_digit |= text[run] >= '0' && text[run] <= '9';
+        run++;
+    }
+
+    bool is_cut_off = run == len && memcmp(secret, text, run) == 0;
+    bool is_telling = run >= LONG_RUN || (run >= SHORT_RUN && (has_digit || is_cut_off));
+    return is_telling || run == secret_len ? run : 0;
+}
+
 void hook_target_quote(const struct hook_target *target, const char *text, size_t len, char *out)
 {
     for (size_t i = 0; i < len; i++) {
@@ -309,11 +340,8 @@ void hook_target_quote(const struct hook_target *target, const char *text, size_
     }
 
     for (const struct curl_slist *secret = target->secrets; secret != NULL; secret = secret->next) {
-        size_t secret_len = strlen(secret->data), run = MIN(secret_len, HIDDEN_RUN);
-        for (size_t i = 0; run > 0 && i + run <= len; i++) {
-            if (memmem(secret->data, secret_len, text + i, run) != NULL) {
-                memset(out + i, '*', run);
-            }
+        for (size_t i = 0; i < len; i++) {
+            memset(out + i, '*', hidden_len_of(secret->data, text + i, len - i));
         }
     }
 

@@ -46,7 +46,8 @@ bool hook_target_sign(const struct hook_target *target, const char *id, int64_t 
                       const void *body, size_t len, char out[HOOK_SIGNATURE_SIZE]);
 
 /* Copy a text of the receiver for the log, as printable ASCII. Servers repeat the path or a header
- * in their errors, so each run of five characters that occurs in a secret becomes asterisks.
+ * in their errors, so a secret becomes asterisks. So does a part of one that is unlike an ordinary
+ * word: twelve characters, five with a digit, or its first five at the end of the text.
  * @param out  has room for `len` + 1 bytes */
 void hook_target_quote(const struct hook_target *target, const char *text, size_t len, char *out);
 

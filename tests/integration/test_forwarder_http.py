@@ -638,6 +638,19 @@ class Operation(ReceiverCase):
         self.assertIn("Cannot POST **", shown)
         self.assertNotRegex(shown, f"hush|{SECRET[6:20]}|{base64.b64encode(b'me:hush4').decode()}")
 
+    def test_ordinary_words_of_an_error_are_not_taken_for_secrets(self):
+        error = "Cannot parse JSON string in the query for orders, as JSONEachRow"
+        answers = [error, "no user with letmein or opensesame", "bad key a1b2c3...", "x" * 154 + " opensesame"]
+        self.receiver.script = lambda request: (400, {}, answers[request.offset].encode())
+        query = "?query=INSERT+INTO+orders+FORMAT+JSONEachRow&password=letmein&key=a1b2c3d4e5"
+        self.begin(url=self.receiver.url + query, headers="Authorization: Bearer opensesame", dead_letter_topic="dead")
+        self.create("dead")
+        self.store(*range(4))
+        self.assertEqual(
+            [row["headers"]["__dlq.errors.message"].partition(": ")[2] for row in self.dead_letters(4)],
+            [error, "no user with ******* or **********", "bad key ******...", "x" * 154 + " *****"],
+        )
+
     def test_a_wrong_option_is_refused_with_its_name(self):
         self.begin()
         at = f"127.0.0.1:{self.receiver.port}"
