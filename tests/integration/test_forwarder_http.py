@@ -304,6 +304,7 @@ class Outages(ReceiverCase):
         release.set()
         self.assertEqual(self.receiver.wait_values(4), [6, 7, 8, 9])
         self.host.wait_metric("streamit_forwarder_lost_records_total", 6)
+        self.wait_condition("forwarder_records_lost", "delete-records")
 
     def test_the_alarm_ends_when_all_waiting_records_are_deleted(self):
         self.receiver.script = lambda request: 503
