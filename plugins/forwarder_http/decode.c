@@ -105,6 +105,37 @@ static bool names_schema(const struct sti_record *record, bool is_key)
             sti_schema_id_header(record, is_key, &len) != NULL);
 }
 
+/* True if the producer has said that the value has no schema, whatever its first bytes are. A
+ * registry that lacks an id proves nothing: it may be the wrong one, or be restored later. */
+static bool is_opaque(const uint8_t *headers, uint32_t headers_len)
+{
+    /* Parts of the types that a value with a schema may have. The last one is curl's default. */
+    static const char *const words[] = {"avro",         "proto",  "json",      "schema",
+                                        "octet-stream", "binary", "urlencoded"};
+    const uint8_t *pos = headers, *value;
+    const char *name;
+    uint32_t name_len;
+    int64_t len;
+    char type[HOOK_TOPIC_SIZE] = "";
+
+    while (headers_len > 0 && sti_record_header_next(&pos, headers + headers_len, &name, &name_len,
+                                                     &value, &len) == STI_OK) {
+        if (len >= 0 && hook_is_named(name, name_len, "__value_schema_id")) {
+            return false;
+        }
+        if (len > 0 && hook_is_named(name, name_len, "content-type")) {
+            (void)snprintf(type, sizeof type, "%.*s", (int)len, (const char *)value);
+        }
+    }
+
+    for (size_t i = 0; i < sizeof words / sizeof words[0]; i++) {
+        if (strcasestr(type, words[i]) != NULL) {
+            return false;
+        }
+    }
+    return strchr(type, '/') != NULL;
+}
+
 bool hook_decode_is_needed(const struct hook_slot *slot, const struct sti_record *record)
 {
     const struct hook_conf *conf = slot->fwd->conf;
@@ -115,7 +146,7 @@ bool hook_decode_is_needed(const struct hook_slot *slot, const struct sti_record
     if (!conf->decodes || slot->fwd->serde.vtable == NULL) {
         return false;
     }
-    return names_schema(record, false) ||
+    return (names_schema(record, false) && !is_opaque(record->headers, record->headers_len)) ||
            (conf->batch == HOOK_BATCH_NONE && names_schema(record, true));
 }
 
@@ -156,7 +187,8 @@ static const struct sti_serde_part *culprit_of(const struct hook_conf *conf,
                                                const struct sti_serde_row *row)
 {
     if (row->is_undecided) {
-        return row->value.status != STI_OK ? &row->value : &row->key;
+        bool is_key = row->value.status == STI_OK && row->key.status != STI_OK;
+        return is_key ? &row->key : &row->value;
     }
     if (!conf->decodes) {
         return NULL;
@@ -165,7 +197,8 @@ static const struct sti_serde_part *culprit_of(const struct hook_conf *conf,
         return &row->key;
     }
 
-    bool is_fine = row->value.status == STI_OK || row->value.status == STI_E_UNSUPPORTED;
+    bool is_fine = row->value.status == STI_OK || row->value.status == STI_E_UNSUPPORTED ||
+                   is_opaque(row->headers, row->headers_len);
     return is_fine ? NULL : &row->value;
 }
 
@@ -181,14 +214,25 @@ static bool row_add(struct hook_slot *slot, const struct sti_serde_row *row)
         (void)sti_err_set(&slot->decode_err, culprit->status, "%s", culprit->error);
         return false;
     }
+    if (culprit != NULL && row->is_undecided) {
+        bool is_either = culprit->status == STI_OK && key->data != NULL;
+        (void)snprintf(slot->parcel.flaw, sizeof slot->parcel.flaw,
+                       "the filter cannot read its %s%s: %s", is_either ? "key or " : "",
+                       culprit == key ? "key" : "value",
+                       culprit->status == STI_OK ? "it is not JSON" : culprit->error);
+        return false;
+    }
     if (culprit != NULL) {
-        (void)snprintf(slot->parcel.flaw, sizeof slot->parcel.flaw, "its %s cannot be decoded: %s",
-                       culprit == key ? "key" : "value", culprit->error);
+        (void)snprintf(
+            slot->parcel.flaw, sizeof slot->parcel.flaw,
+            "its value cannot be decoded (if the values have no schema, set decode = false): %s",
+            culprit->error);
         return false;
     }
 
     bool has_key_json = conf->decodes && key->json != NULL;
-    bool has_json = conf->decodes && value->json != NULL;
+    bool has_json =
+        conf->decodes && value->json != NULL && !is_opaque(row->headers, row->headers_len);
     const struct sti_record record = {.offset = row->offset,
                                       .timestamp = row->timestamp,
                                       .key = has_key_json ? (const uint8_t *)key->json : key->data,
@@ -259,15 +303,6 @@ static void result_take(struct hook_slot *slot)
         memcpy(fwd->warning, slot->warning, sizeof fwd->warning);
         fwd->warning_bit = slot->warning_bit;
     }
-    if (call->undecided_count > 0 && call->undecided_offset < slot->next) {
-        sti_log(fwd->sink.host, STI_LOG_WARN, "forwarder_filter_undecided",
-                "the filter could not read some records, so they may be left out",
-                STI_F_STR("topic", slot->parcel.topic),
-                STI_F_INT("partition", slot->parcel.partition),
-                STI_F_INT("offset", call->undecided_offset),
-                STI_F_UINT("records", call->undecided_count),
-                STI_F_STR("reason", call->undecided_err.msg));
-    }
 }
 
 bool hook_decode_continue(struct hook_slot *slot)
@@ -285,7 +320,8 @@ bool hook_decode_continue(struct hook_slot *slot)
 
     slot->request = request_of(fwd);
     *call = (struct sti_serde_decode){.struct_size = sizeof *call,
-                                      .flags = STI_SERDE_PARTS | STI_SERDE_UNDECIDED,
+                                      .flags = STI_SERDE_PARTS | STI_SERDE_UNDECIDED |
+                                               STI_SERDE_NOT_JSON,
                                       .request = &slot->request,
                                       .topic = slot->parcel.topic,
                                       .filter = fwd->conf->filter,

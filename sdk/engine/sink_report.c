@@ -160,7 +160,35 @@ void sti_sink_report_obstacle(struct sti_sink_partition *part, enum sti_sink_obs
     }
 }
 
-/* Show one stopped partition of each kind. The log has them all. @return the records that wait */
+/* Name the stopped partitions of a kind after the first one, as far as they fit. */
+static void others_append(const struct sti_sink *sink, enum sti_sink_obstacle kind,
+                          char detail[SINK_DETAIL_SIZE])
+{
+    uint32_t count = 0;
+
+    for (struct sti_sink_partition *part = sink->partitions; part != NULL; part = part->next) {
+        const struct sink_entry *entry = SINK_OWNER(sink_entry, part, part);
+        char offset[48] = "", place[SINK_DETAIL_SIZE];
+
+        if (entry->obstacle != kind || sink->gateway->lag(part->handle) <= 0 || count++ == 0) {
+            continue;
+        }
+        if (kind == STI_SINK_RECORD) {
+            (void)snprintf(offset, sizeof offset, "offset %" PRId64 " of ", entry->obstacle_offset);
+        }
+
+        size_t len = strlen(detail);
+        int place_len =
+            snprintf(place, sizeof place, "%s %s%s-%d", count == 2 ? ", among them" : ",", offset,
+                     part->topic, part->index);
+        if (len + (size_t)place_len >= SINK_DETAIL_SIZE) {
+            return;
+        }
+        memcpy(detail + len, place, (size_t)place_len + 1);
+    }
+}
+
+/* Explain one stopped partition of each kind. The log has them all. @return the records that wait */
 static uint64_t partitions_report(struct sti_sink *sink)
 {
     static const char *const names[OBSTACLES] = {[STI_SINK_RECORD] = "forwarder_record_refused",
@@ -190,6 +218,7 @@ static uint64_t partitions_report(struct sti_sink *sink)
             size_t len = strlen(detail);
             (void)snprintf(detail + len, sizeof detail - len, ". Other such partitions: %u",
                            counts[kind] - 1);
+            others_append(sink, (enum sti_sink_obstacle)kind, detail);
         }
         condition_set(sink, names[kind], detail);
         stopped += counts[kind];
@@ -220,7 +249,7 @@ void sti_sink_report_lost(struct sti_sink_partition *part, int64_t first, uint64
 {
     tally_add(&part->sink->private_part->lost, part, count);
     sti_log(part->sink->host, STI_LOG_WARN, "forwarder_records_lost",
-            "records were deleted before they were forwarded: raise the retention of the topic",
+            "records were deleted before they were forwarded, by retention or delete-records",
             STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
             STI_F_INT("offset", first), STI_F_UINT("records", count));
 }
@@ -232,12 +261,12 @@ static void lost_report(const struct sti_sink *sink)
     char last[TIME_SIZE];
 
     if (is_recent(sink, lost, LOST_SHOWN_S)) {
-        (void)snprintf(detail, sizeof detail,
-                       "retention has deleted %" PRIu64 " %s forwarded, most recently "
-                       "at %s in topic %s: raise its retention.bytes or retention.ms",
-                       lost->count,
-                       lost->count == 1 ? "record before it was" : "records before they were",
-                       time_format(sink, lost->last_us, last), lost->topic);
+        (void)snprintf(
+            detail, sizeof detail,
+            "retention or delete-records has deleted %" PRIu64 " %s forwarded, most recently "
+            "at %s in topic %s: if it was retention, raise its retention.bytes or retention.ms",
+            lost->count, lost->count == 1 ? "record before it was" : "records before they were",
+            time_format(sink, lost->last_us, last), lost->topic);
     }
     condition_set(sink, "forwarder_records_lost", detail);
 }

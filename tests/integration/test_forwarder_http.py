@@ -275,7 +275,7 @@ class Failures(ReceiverCase):
         self.store(*range(50), partition=2)
         self.assertEqual(self.receiver.wait_values(50), list(range(50)))
 
-        self.wait_condition("forwarder_topic_refused", r"orders-1 \(HTTP status 500\)")
+        self.wait_condition("forwarder_record_refused", r"offset 0 of orders-1.*HTTP status 500.*has taken others")
         self.assertNotIn("forwarder_away", conditions(self.host))
         self.wait_lags(1, 1, 0)
 
@@ -304,6 +304,7 @@ class Outages(ReceiverCase):
         release.set()
         self.assertEqual(self.receiver.wait_values(4), [6, 7, 8, 9])
         self.host.wait_metric("streamit_forwarder_lost_records_total", 6)
+        self.wait_condition("forwarder_records_lost", "delete-records")
 
     def test_the_alarm_ends_when_all_waiting_records_are_deleted(self):
         self.receiver.script = lambda request: 503
@@ -361,6 +362,23 @@ class Refusals(ReceiverCase):
         self.assertEqual(self.receiver.values(0), [number for number in range(40) if number != 13])
         self.assertEqual(*(len({key(r) for r in self.receiver.requests}) for key in (lambda r: r.id, lambda r: r.body)))
         self.wait_healthy()
+
+    def test_records_that_always_get_a_500_are_found_and_named(self):
+        self.receiver.script = refusing(13, status=500)
+        self.begin(partitions=3, batch="lines", dead_letter_topic="dead")
+        self.create("dead")
+        for partition in range(3):
+            self.store(*range(partition, 20), partition=partition)
+        places = [rf"(?=.*offset {13 - partition} of orders-{partition})" for partition in range(3)]
+        self.wait_condition("forwarder_record_refused", "".join(places))
+        self.assertNotIn("credentials", self.cli(self.host, "doctor", status=None).out)
+
+        command = self.wait_condition("forwarder_record_refused", r"`streamit (.* --partition (\d) .*)`.*status 500")
+        self.cli(self.host, *shlex.split(command[1]))
+        skipped = int(command[2])
+        self.wait_lags(*(0 if partition == skipped else 7 for partition in range(3)))
+        self.assertEqual(self.receiver.values(skipped), [number for number in range(skipped, 20) if number != 13])
+        self.assertEqual(self.dead_letters(0), [])
 
     def test_a_refusal_counts_although_its_body_breaks_off(self):
         cut = [b"HTTP/1.1 413 Too Large\r\nContent-Length: 10\r\n\r\ncut"]
@@ -433,9 +451,9 @@ class Schemas(ReceiverCase):
         self.store(*(order(schema, number) for number in range(62)), *broken, b"text", b'{"id": 70}', order(schema, 1))
         self.wait_lags(0)
         self.assertEqual(self.receiver.values(), [{"id": 61}, {"id": 70}])
-        messages = [row["headers"]["__dlq.errors.message"] for row in self.dead_letters(4)]
-        self.assertEqual([message[:27] for message in messages], ["its value cannot be decoded"] * 4)
-        self.host.wait_log("forwarder_filter_undecided", offset=69)
+        messages = [row["headers"]["__dlq.errors.message"] for row in self.dead_letters(5)]
+        expected = ["its value cannot be decoded"] * 2 + ["the filter cannot read its "] * 3
+        self.assertEqual([message[:27] for message in messages], expected)
 
         self.reload(**options, filter="idd > 60")
         self.store(order(schema, 63))
@@ -445,6 +463,22 @@ class Schemas(ReceiverCase):
         self.receiver.requests.clear()
         self.store(*broken)
         self.assertEqual([request.body for request in self.receiver.wait_requests(2)], broken)
+
+    def test_a_record_that_the_filter_cannot_read_is_refused(self):
+        unread = [b'\xef\xbb\xbf{"total": 500}', b'{"total": 500, "by": "\xe9"}', b'{"total": 500, "tax": NaN}']
+        self.begin(filter="total > 490", dead_letter_topic="dead")
+        self.create("dead")
+        self.store(*unread, None, b'{"total": 1}', b'{"total": 491}')
+        self.assertEqual(self.receiver.wait_values(1), [{"total": 491}])
+        self.assertEqual(self.host.metric("streamit_forwarder_dead_letters_total", 0), 3)
+        self.assertEqual([row["headers"]["__dlq.errors.offset"] for row in self.dead_letters(3)], ["0", "1", "2"])
+        self.wait_lags(0)
+
+        # A negation does not make the verdict known.
+        self.reload(filter="not total > 490")
+        self.store(unread[0])
+        self.wait_condition("forwarder_record_refused", "offset 6 .*the filter cannot read its value: it is not JSON")
+        self.wait_lags(1)
 
     def test_a_record_that_cannot_be_decoded_stops_its_partition_until_it_is_skipped(self):
         self.begin(plugins=instances())
@@ -457,6 +491,35 @@ class Schemas(ReceiverCase):
 
         self.cli(self.host, *shlex.split(command))
         self.assertEqual(self.receiver.wait_values(2), [{"id": 1}, {"id": 3}])
+
+    def test_a_content_type_tells_bytes_from_a_schema_id(self):
+        self.begin(plugins=instances(), dead_letter_topic="dead")
+        self.create("dead")
+        with Api(self.host) as api:
+            schema = api.register("other-value", ORDER)
+
+        def typed(value, name, **others):
+            return pb.Record(value=value, headers=headers(**{"content-type": name}, **others))
+
+        opaque = [b"\0\0\0\x20ftypisom", b"\x01" * 20, order(schema, 1)]
+        for count, options in enumerate(({}, {"filter": "header.content-type ~ /"}), 1):
+            self.reload(plugins=instances(), dead_letter_topic="dead", **options)
+            self.receiver.requests.clear()
+            self.store(
+                typed(order(schema + 1, 1), b"application/octet-stream"),
+                typed(order(schema + 1, 1), b"application/vnd.order+Avro"),
+                *(typed(value, b"video/mp4") for value in opaque),
+                typed(b"\x04", b"video/mp4", __value_schema_id=framed(schema, b"")),
+            )
+            self.wait_lags(0)
+            self.assertEqual([request.body for request in self.receiver.requests], [*opaque, b'{"id":2}'])
+            self.assertEqual(self.receiver.requests[0].headers["content-type"], "video/mp4")
+            self.assertIn("decode = false", self.dead_letters(2 * count)[-1]["headers"]["__dlq.errors.message"])
+
+        self.reload(plugins=instances())
+        self.store(b"\0\0\x01\xa2\xe9\x11\x22\x33")
+        self.wait_condition("forwarder_record_refused", "decode = false")
+        self.assertNotIn("accept", self.cli(self.host, "doctor", status=None).out)
 
     def test_records_that_grow_by_decoding_are_all_sent_in_batches_of_the_limit(self):
         self.begin(plugins=instances(), batch="array", batch_bytes_max=1024)
@@ -575,6 +638,19 @@ class Operation(ReceiverCase):
         shown += repr(self.daemon("--config", self.host.config, "--check")) + json.dumps(self.host.logs())
         self.assertIn("Cannot POST **", shown)
         self.assertNotRegex(shown, f"hush|{SECRET[6:20]}|{base64.b64encode(b'me:hush4').decode()}")
+
+    def test_ordinary_words_of_an_error_are_not_taken_for_secrets(self):
+        error = "Cannot parse JSON string in the query for orders, as JSONEachRow"
+        answers = [error, "no user with letmein or opensesame", "bad key a1b2c3...", "x" * 154 + " opensesame"]
+        self.receiver.script = lambda request: (400, {}, answers[request.offset].encode())
+        query = "?query=INSERT+INTO+orders+FORMAT+JSONEachRow&password=letmein&key=a1b2c3d4e5"
+        self.begin(url=self.receiver.url + query, headers="Authorization: Bearer opensesame", dead_letter_topic="dead")
+        self.create("dead")
+        self.store(*range(4))
+        self.assertEqual(
+            [row["headers"]["__dlq.errors.message"].partition(": ")[2] for row in self.dead_letters(4)],
+            [error, "no user with ******* or **********", "bad key ******...", "x" * 154 + " *****"],
+        )
 
     def test_a_wrong_option_is_refused_with_its_name(self):
         self.begin()
