@@ -320,16 +320,18 @@ void hook_target_fini(struct hook_target *target)
 /* The length of the longest start of `text` that occurs in `secret`, if it gives that away; or 0. */
 static size_t hidden_len_of(const char *secret, const char *text, size_t len)
 {
-    size_t secret_len = strlen(secret), run = 0;
+    size_t secret_len = strlen(secret), run = 0, space_count = 0;
     bool has_digit = false;
 
     while (run < len && memmem(secret, secret_len, text, run + 1) != NULL) {
+        space_count += text[run] == ' ';
         has_digit |= text[run] >= '0' && text[run] <= '9';
         run++;
     }
 
     bool is_cut_off = run == len && memcmp(secret, text, run) == 0;
-    bool is_telling = run >= LONG_RUN || (run >= SHORT_RUN && (has_digit || is_cut_off));
+    bool is_telling =
+        run - space_count >= LONG_RUN || (run >= SHORT_RUN && (has_digit || is_cut_off));
     return is_telling || run == secret_len ? run : 0;
 }
 
