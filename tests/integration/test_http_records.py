@@ -161,7 +161,9 @@ class Writes(RecordsCase):
         saved = '\ufeff{"total": 500}\r\n'
         for kind in "application/json", "application/octet-stream":
             self.assertEqual(self.http.post("t", saved.encode(), content_type=kind).status, 200)
-        self.assert_error(self.http.post("t", saved.encode("utf-16-le"), content_type="application/json"), 400, "UTF-16")
+        self.assert_error(
+            self.http.post("t", saved.encode("utf-16-le"), content_type="application/json"), 400, "UTF-16"
+        )
         self.assertEqual([record.value for record in self.stored()], [saved[1:].encode(), saved.encode()])
 
     def test_a_key_does_not_depend_on_its_spelling(self):
