@@ -356,6 +356,6 @@ void sr_console_end(struct sr_registry *registry);
 
 /* ---- addition.c: a registration by another plugin */
 
-void sr_schemas_add(void *self, const struct sti_schema_addition *addition);
+void sr_schemas_add(void *self, const struct sti_schema_addition *given);
 
 #endif
