@@ -312,10 +312,10 @@ class Card(ForwarderCase):
             self.assertEqual(self.site.stored(), self.site.acknowledged)
 
     def test_acknowledgements_wait_for_one_sync_a_second(self):
-        self.site.node.stop()
-        self.site.node.sets.append("plugins.storage_mmap.journal_burst_syncs=0")
-        self.site.boot(self.site.node)
         node, rounds = self.site.node, 4
+        node.stop()
+        node.sets.append("plugins.storage_mmap.journal_burst_syncs=0")
+        self.site.boot(node)
         devices = [self.enterContext(contextlib.closing(sites.device(node, client_id=f"d{i}"))) for i in range(20)]
         sites.publish(devices[0], [("sensors/first", b"1")])  # it may sync files that are new
 
