@@ -305,6 +305,8 @@ class Pages(InBrowser, forwarder_case.ForwarderCase):
 
         target.close()
         self.cli(node, "produce", "orders", data=b"2\n")
+        page.wait("!$('all-problems').hidden")
+        page.run("$('all-problems').click()")
         page.wait(
             r"/forwarder_http on Node 1: the receiver \S+ is away.* 1 record waits/.test($('problems').innerText)"
         )
