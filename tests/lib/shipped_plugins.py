@@ -1,6 +1,7 @@
 """Shows that an installation has a working schema registry, records over HTTP, MQTT, forwarders and decoding.
 
-Start a node that has them, and run `command()` on the same machine. The node forwards to itself.
+Start a node that has them, and run `command()` on the same machine. The node is its own receiver, and its own
+centre, which forwarder_kafka refuses once it has connected.
 """
 
 import os

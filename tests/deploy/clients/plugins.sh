@@ -28,6 +28,12 @@ publish()
     } 3<> "/dev/tcp/127.0.0.1/$mqtt"
 }
 
+# problems: print what is wrong with the cluster, also if that makes `doctor` fail
+problems()
+{
+    streamit --json doctor || true
+}
+
 # expect TEXT COMMAND...: repeat the command until its output has the text. A new topic may have no leader yet.
 expect()
 {
@@ -58,7 +64,10 @@ expect '"offset":' http "$records" POST /topics/greetings '"hello"'
 expect hello http "$records" GET /topics/greetings/partitions/0/records
 
 expect '20 02 00 00 40 02 00 01' publish
-expect '"key":"hall","value":"21.5"' http "$records" GET /topics/forwarded/partitions/0/records
+expect '"key":"hall","value":"21.5"' http "$records" GET /topics/sensors/partitions/0/records
+
+# forwarder_kafka has read that record and reached its centre through librdkafka, if it knows that this is a loop.
+expect 'own cluster, so sensors-0 waits' problems
 
 # The node needs serde.so and serde_worker to post a record with a schema as JSON.
 expect '"id":4' http "$registry" POST /subjects/totals-value/versions \
