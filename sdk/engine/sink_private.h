@@ -58,6 +58,7 @@ struct sti_sink_private {
 
     /* sink_report.c */
     uint64_t started_us, report_us;
+    bool has_settled; /* the node has had the time to create the topics of its file */
     bool is_reported_away;
     uint32_t missing_count; /* the names in the options that no topic has */
     struct sink_tally lost, dead_letters;

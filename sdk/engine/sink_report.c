@@ -335,7 +335,7 @@ static void missing_report(struct sti_sink *sink)
     struct missing missing = {.sink = sink};
     char detail[SINK_DETAIL_SIZE] = "";
 
-    if (!sti_sink_is_due(sink, own->started_us + START_S * SINK_SECOND_US)) {
+    if (!own->has_settled) {
         sti_metric_set(own->metrics.missing, 0); /* a predecessor may have set it */
         return;
     }
@@ -373,6 +373,11 @@ void sti_sink_report(struct sti_sink *sink)
 {
     struct sti_sink_private *own = sink->private_part;
     char detail[SINK_DETAIL_SIZE] = "";
+
+    if (!own->has_settled && sti_sink_is_due(sink, own->started_us + START_S * SINK_SECOND_US)) {
+        own->has_settled = true;
+        own->report_us = 0;
+    }
 
     /* The gateway gives a member a step each second, so this needs no timer. */
     if (sink->now_us < own->report_us) {
