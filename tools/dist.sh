@@ -59,7 +59,9 @@ link_expat()
 
 for_binaries ldd > "$work/needed"
 ! grep 'not found' "$work/needed" || fail "these libraries are not installed"
-grep -vF "$top/" "$work/needed" | awk '$2 == "=>" { print $3 }' | sort -u > "$work/libraries"
+# The C++ runtime is built for the glibc of its system, and even a bare system has it. Here it may come with the
+# compiler, and not from a package.
+grep -vF "$top/" "$work/needed" | awk '$2 == "=>" && $1 !~ /^lib(stdc\+\+|gcc_s)\./ { print $3 }' | sort -u > "$work/libraries"
 
 # One query for all, because each reads the file lists of all packages. dpkg may know a file of /usr/lib by its name in
 # /lib, and fails for the name that it does not know.
@@ -70,8 +72,7 @@ while read -r library; do
     package=$(grep -F -e ": $file" -e ": ${file#/usr}" "$work/packages" | sed -n '/^diversion /d; s/: .*//p' | head -n 1)
     case $package in
     '') fail "$library belongs to no package, so its licence is unknown" ;;
-    # The C++ runtime is built for the glibc of its system, and even a bare system has it.
-    libc6:* | libstdc++6:* | libgcc-s1:*) continue ;;
+    libc6:*) continue ;;
     esac
 
     copy=$top/lib/${library##*/}

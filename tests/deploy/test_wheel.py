@@ -105,6 +105,14 @@ class Installed(WheelTest):
         output = subprocess.check_output(command, stdin=subprocess.DEVNULL, env={"PYTHONPATH": self.site})
         self.assertIn(b"is ready", output)
 
+    def test_the_package_works_without_a_warning_in_the_python_of_the_path(self):
+        program = "import streamit\nwith streamit.Cluster(1) as cluster: print(cluster.cli('topic', 'create', 'new'))"
+        environment = {**os.environ, "PYTHONPATH": self.site, "TMPDIR": self.tmp}
+        done = subprocess.run(["python3", "-Xdev", "-Werror", "-c", program], env=environment, capture_output=True)
+
+        self.assertEqual((done.returncode, done.stderr), (0, b""))
+        self.assertIn(b"new", done.stdout)
+
     def test_nodes_serve_schemas_and_records_over_http(self):
         def post(url, document):
             request = urllib.request.Request(url, json.dumps(document).encode(), {"Content-Type": "application/json"})
@@ -185,6 +193,17 @@ class Installed(WheelTest):
         self.assertCountEqual(packages, [name for name in os.listdir(package / "lib") if "streamit" not in name])
         self.assertCountEqual(set(packages.values()), [entry["name"] for entry in components])
 
+    def test_the_files_need_no_newer_runtime_than_debians_whichever_compiler_built_them(self):
+        files = subprocess.check_output(["dpkg-query", "--listfiles", "libstdc++6", "libgcc-s1"], text=True)
+        # Not the links: they lead to the newest version that a compiler has brought.
+        runtime = " ".join(path for path in re.findall(r"^\S+\.so[.\d]+$", files, re.M) if not os.path.islink(path))
+        package = Path(self.site, "streamit")
+        binaries = [*package.glob("lib/*.so*"), *package.glob("lib/streamit/*")]
+
+        environment = {"LD_PRELOAD": runtime}
+        needed = subprocess.check_output(["ldd", *binaries], env=environment, stderr=subprocess.STDOUT, text=True)
+        self.assertNotIn("not found", needed)
+
     def test_a_failed_start_raises_with_the_message_of_the_node(self):
         with self.assertRaisesRegex(self.api.Error, r"(?s)node [1-3] ended with status 2.*no_such_option"):
             self.cluster(3, options={"broker.no_such_option": 1})
@@ -245,7 +264,7 @@ class Installed(WheelTest):
 class NewUser(WheelTest):
     def test_the_examples_pass_in_an_empty_virtual_environment(self):
         venv = self.path("venv")
-        subprocess.run([sys.executable, "-m", "venv", venv], check=True)
+        subprocess.run(["python3", "-m", "venv", venv], check=True)
         packages = [make_wheel(self.folder), "pytest", "confluent-kafka"]
         subprocess.run([f"{venv}/bin/pip", "install", "--quiet", *packages], check=True, umask=0o022)
 

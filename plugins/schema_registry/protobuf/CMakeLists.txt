@@ -20,11 +20,20 @@ add_executable(schema_registry_child child/builtin.cc child/link.cc child/main.c
   child/read.cc child.pb.cc "${PROJECT_SOURCE_DIR}/sdk/engine/confine.c")
 target_compile_definitions(schema_registry_child PRIVATE STREAMIT_SANITIZED=0)
 streamit_protobuf_builtin(schema_registry_child child/builtin.cc)
-target_compile_features(schema_registry_child PRIVATE cxx_std_17)
+target_compile_features(schema_registry_child PRIVATE cxx_std_23)
 target_compile_options(schema_registry_child PRIVATE -Wall -Wextra -Wshadow -Wconversion)
 target_include_directories(schema_registry_child SYSTEM PRIVATE "${CMAKE_CURRENT_BINARY_DIR}")
 target_link_libraries(schema_registry_child PRIVATE streamit_sdk PkgConfig::PROTOBUF)
 target_link_options(schema_registry_child PRIVATE -Wl,--as-needed)
+
+# A compiler that is not the system's has a C++ runtime of its own, which the machines that run the program lack.
+execute_process(COMMAND ${CMAKE_CXX_COMPILER} -print-file-name=libstdc++.a OUTPUT_VARIABLE runtime
+  OUTPUT_STRIP_TRAILING_WHITESPACE)
+cmake_path(NORMAL_PATH runtime)
+if(EXISTS "${runtime}" AND NOT runtime MATCHES "^(/usr)?/lib")
+  target_link_options(schema_registry_child PRIVATE -static-libstdc++)
+endif()
+
 set_target_properties(schema_registry_child PROPERTIES OUTPUT_NAME schema_registry_protobuf
   RUNTIME_OUTPUT_DIRECTORY "${STREAMIT_PLUGIN_DIR}" INSTALL_RPATH "$ORIGIN/..")
 add_custom_command(TARGET schema_registry_child POST_BUILD COMMAND chmod go-w "$<TARGET_FILE:schema_registry_child>" VERBATIM)
