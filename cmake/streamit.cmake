@@ -16,7 +16,7 @@ option(STREAMIT_FUZZ "Build the fuzzers for libFuzzer (clang), with AddressSanit
 if(STREAMIT_STRICT)
   set(CMAKE_COMPILE_WARNING_AS_ERROR ON)
 endif()
-set(CMAKE_C_STANDARD 11)
+set(CMAKE_C_STANDARD 23)
 set(CMAKE_C_STANDARD_REQUIRED ON)
 set(CMAKE_C_EXTENSIONS ON)
 set(CMAKE_C_VISIBILITY_PRESET hidden)

@@ -42,7 +42,7 @@ struct bytes mqtt_ledger_record_key(struct bytes key, struct generation generati
 /* Split the generation from the key of a record. @return false if it is not such a key */
 static bool key_parse(struct bytes *key, struct generation *out)
 {
-    static const char digits[16] = "0123456789abcdef";
+    static const char digits[] = "0123456789abcdef";
 
     *out = (struct generation){0};
     if (key->len <= GENERATION_DIGITS) {
@@ -51,7 +51,7 @@ static bool key_parse(struct bytes *key, struct generation *out)
 
     key->len -= GENERATION_DIGITS;
     for (size_t i = 0; i < GENERATION_DIGITS; i++) {
-        const char *digit = memchr(digits, key->data[key->len + i], sizeof digits);
+        const char *digit = memchr(digits, key->data[key->len + i], sizeof digits - 1);
         uint64_t *number = i < GENERATION_DIGITS / 2 ? &out->count : &out->writer;
         if (digit == NULL) {
             return false;
