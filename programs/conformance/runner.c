@@ -797,7 +797,9 @@ int conform_run(const struct conform_args *args)
     struct conform_args run = *args;
     int status = EXIT_PASSED;
     for (uint64_t i = 0; i < args->repeat && status == EXIT_PASSED; i++) {
-        char *base = text_of("%s/streamit-conform-XXXXXX", args->dir);
+        /* Not on the heap: the leak check of a case's process may find no pointer to it. */
+        char base[PATH_MAX + sizeof "/streamit-conform-XXXXXX"];
+        (void)snprintf(base, sizeof base, "%.*s/streamit-conform-XXXXXX", PATH_MAX, args->dir);
         if (page == MAP_FAILED || mkdtemp(base) == NULL) {
             fprintf(stderr, "streamit-conform: %s: %s\n", base, strerror(errno));
             status = EXIT_REFUSED;
@@ -806,7 +808,6 @@ int conform_run(const struct conform_args *args)
             (void)rmdir(base); /* fails if the folder of a failed case is left */
         }
 
-        free(base);
         run.seed++;
     }
 
