@@ -385,9 +385,9 @@ static void count_response(const struct http_request *request, int status, size_
     sti_metric_add(listener->sent_bytes, len);
 }
 
-static enum MHD_Result respond(struct http_request *request)
+/* @return NULL if the connection must be closed instead. @locks listener->mu held */
+static struct MHD_Response *response_make(struct http_request *request, unsigned *sent_status)
 {
-    struct http_listener *listener = listener_of(request);
     const struct buffer *body = &request->response;
     bool is_stream = request->stream.is_begun;
     int status = is_stream ? MHD_HTTP_OK : request->status;
@@ -396,7 +396,7 @@ static enum MHD_Result respond(struct http_request *request)
     /* Without a status, the client has gone. A daemon that is stopping may ask twice. */
     if (status == 0 || request->is_queued || (!is_stream && body->failed) ||
         request->headers.failed) {
-        return MHD_NO;
+        return NULL;
     }
 
     if (is_stream) {
@@ -413,8 +413,8 @@ static enum MHD_Result respond(struct http_request *request)
 
     request->is_queued = true;
     count_response(request, status, is_stream ? 0 : body->len);
-    return httpd_send(&listener->http, request->connection,
-                      request->is_refused_by_event ? MHD_HTTP_OK : (unsigned)status, response);
+    *sent_status = request->is_refused_by_event ? MHD_HTTP_OK : (unsigned)status;
+    return response;
 }
 
 /* Tell a client that its request is incomplete. libmicrohttpd is about to close the connection
@@ -649,9 +649,12 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
     } else if (request->phase == HTTP_HANDLER) {
         must_respond = return_handle(request);
     }
-    enum MHD_Result result = must_respond ? respond(request) : MHD_YES;
+    unsigned status = 0;
+    struct MHD_Response *response = must_respond ? response_make(request, &status) : NULL;
     pthread_mutex_unlock(&listener->mu);
-    return result;
+
+    /* This takes the response's lock, under which libmicrohttpd asks for the body of a stream. */
+    return must_respond ? httpd_send(&listener->http, connection, status, response) : MHD_YES;
 }
 
 static void on_completed(void *arg, struct MHD_Connection *connection, void **context,
