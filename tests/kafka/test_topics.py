@@ -316,7 +316,7 @@ class OneNode(harness.TestCase):
         self.assertEqual((rows["flush.policy"]["value"], rows["flush.interval.ms"]["value"]), ("interval", "500"))
         of_kafka = harness.read(os.path.join(harness.ROOT, "plugins/transport_kafka/api/config_names.c")).decode()
         own = {key for key in rows if f'{{"{key}",' not in of_kafka}
-        self.assertLessEqual({"storage", "flush.policy", "append.mode", "validator"}, own)
+        self.assertLessEqual({"storage", "flush.policy", "append.mode", "retention.basis", "validator"}, own)
         self.assertEqual({key for key, row in rows.items() if row["read_only"]}, own)
 
         self.assertEqual(

@@ -46,7 +46,7 @@ ACCEPTED = [
     ),
     (
         "DescribeConfigs",
-        r"all: .*\[(storage|append.mode|validator(.config)?|flush.policy|flush.interval.ms|remote.upload.ms|producers?\.[a-z.]+)\]: Kafka nothing",
+        r"all: .*\[(storage|append.mode|retention.basis|validator(.config)?|flush.policy|flush.interval.ms|remote.upload.ms|producers?\.[a-z.]+)\]: Kafka nothing",
         "Its own settings",
     ),
     ("IncrementalAlterConfigs", r"unknown operation: .*error_code: Kafka -1, StreamIt 42", SPECIFIC),
