@@ -11,7 +11,7 @@ import peers
 
 import packages  # in the path since measure was imported
 
-CLIENT = "github.com/twmb/franz-go@v1.22.4"
+CLIENT = "github.com/twmb/franz-go@v1.22.6"
 PRODUCERS = 4
 
 Client = subprocess.Popen[bytes]

@@ -73,7 +73,7 @@ def start_workers(servers, job_ms, lines):
 
     workers = [scenario for scenario in SCENARIOS for _ in range(scenario.workers)]
     library = packages.install(
-        "share-consumer", [sys.executable, "-m", "pip", "install", "--target", ".", "confluent-kafka==2.16.1"]
+        "share-consumer", [sys.executable, "-m", "pip", "install", "--target", ".", "confluent-kafka==2.16.2"]
     )
     java = kafka_java.command(
         os.path.join(measure.HERE, "loads/SlowWorkers.java"),

@@ -25,7 +25,7 @@ pickle.dump([write(*pair) for pair in pickle.load(sys.stdin.buffer)], sys.stdout
 
 class Fastavro(random_avro.Values):
     def test_random_schemas_and_values(self):
-        pip = [sys.executable, "-m", "pip", "install", "--no-compile", "--target", ".", "fastavro==1.12.2"]
+        pip = [sys.executable, "-m", "pip", "install", "--no-compile", "--target", ".", "fastavro==1.16.0"]
         env = dict(os.environ, PYTHONPATH=install("fastavro", pip))
 
         rows = self.round_trip(300)

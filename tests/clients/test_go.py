@@ -16,7 +16,7 @@ import harness
 from secured_node import PASSWORD, SecuredNodeCase
 
 PLUGINS = ("transport_grpc.so", "transport_grpc_core.so")
-GRPCURL = "github.com/fullstorydev/grpcurl/cmd/grpcurl@v1.8.9"
+GRPCURL = "github.com/fullstorydev/grpcurl/cmd/grpcurl@v1.9.4"
 
 
 class Go(SecuredNodeCase):

@@ -7,7 +7,7 @@ import guides
 import harness
 from packages import install
 
-PACKAGES = ["@grpc/grpc-js@1.13.4", "@grpc/proto-loader@0.7.15"]
+PACKAGES = ["@grpc/grpc-js@1.14.7", "@grpc/proto-loader@0.8.1"]
 
 
 class Node(harness.TestCase):

@@ -12,13 +12,13 @@ from packages import install
 
 SOURCES = os.path.join(harness.ROOT, "tests", "kafka", "clients")
 VERSIONS = {
-    "confluent-kafka": "2.16.1",
-    "kafka-python": "3.0.12",
-    "aiokafka": "0.14.0",
+    "confluent-kafka": "2.16.2",
+    "kafka-python": "3.0.13",
+    "aiokafka": "0.15.0",
     "KafkaJS": "2.2.4",
     "kafka-go": "0.4.51",
-    "franz-go": "1.22.4",
-    "sarama": "1.62.0",
+    "franz-go": "1.22.6",
+    "sarama": "1.63.0",
 }
 GO_MODULES = [
     f"github.com/segmentio/kafka-go@v{VERSIONS['kafka-go']}",
