@@ -203,8 +203,8 @@ A star means that Kafka was still compiling its code. `bench/queues.py build --w
 SERVICES = {
     "http": (
         "Records over HTTP",
-        "http_posts.py",
-        "wrk posts single records of 100 B. A figure is a median of 3 rounds.",
+        "http_posts.py --beside OLD",
+        "wrk posts single records of 100 B. OLD is a build without cursors. A figure is a median of 3 rounds.",
     ),
     "http_reads": (
         "Reads over HTTP",
@@ -228,8 +228,13 @@ SERVICES = {
     ),
     "records": (
         "Records as JSON",
-        "records.py",
-        "The topic has one partition. The time is the CPU time of the client, whose output is discarded.",
+        "records.py --beside OLD",
+        "The topic has one partition. The time is the CPU time of the client, whose output is discarded. OLD is 0.6.0.",
+    ),
+    "console": (
+        "The console's search",
+        "console_search.py --beside OLD",
+        "One partition has orders of 200 B as Avro. The search's times are those of the clock. OLD is 0.6.0.",
     ),
     "mqtt": (
         "MQTT",
