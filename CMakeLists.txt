@@ -1,5 +1,5 @@
 cmake_minimum_required(VERSION 3.25...4.4)
-project(streamit VERSION 0.6.0 DESCRIPTION "A distributed commit log" LANGUAGES C)
+project(streamit VERSION 0.7.0 DESCRIPTION "A distributed commit log" LANGUAGES C)
 
 list(PREPEND CMAKE_MODULE_PATH "${CMAKE_CURRENT_SOURCE_DIR}/cmake")
 include(streamit)

@@ -19,7 +19,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .abi_minor = 0,
     .flags = STI_PLUGIN_LIVE,
     .name = "coordinator_sticky",
-    .version = "0.6.0",
+    .version = "0.7.0",
     .license = "Apache-2.0",
     .summary = "Consumer groups: sticky assignment. Members get equal numbers of partitions, and "
                "few partitions move.",

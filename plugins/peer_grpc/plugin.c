@@ -166,7 +166,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {.magic = STI_PLUGIN_MAGI
                                                         .abi_minor = 1,
                                                         .flags = STI_PLUGIN_RESIDENT,
                                                         .name = "peer_grpc",
-                                                        .version = "0.6.0",
+                                                        .version = "0.7.0",
                                                         .license = "Apache-2.0",
                                                         .summary = "Calls between nodes over gRPC.",
                                                         .options = options,

@@ -300,7 +300,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .abi_major = STI_ABI_MAJOR,
     .abi_minor = 1,
     .name = "replication_isr",
-    .version = "0.6.0",
+    .version = "0.7.0",
     .license = "Apache-2.0",
     .summary = "Replicas on several nodes: followers fetch from the leader, with in-sync replicas "
                "as in Kafka.",

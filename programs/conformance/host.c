@@ -97,7 +97,7 @@ static struct sti_plugin own_plugin = {.magic = STI_PLUGIN_MAGIC,
                                        .abi_major = STI_ABI_MAJOR,
                                        .abi_minor = STI_ABI_MINOR,
                                        .name = "conformance",
-                                       .version = "0.6.0",
+                                       .version = "0.7.0",
                                        .license = "Apache-2.0",
                                        .summary = "Test broker of streamit-conform.",
                                        .life = &own_life};

@@ -224,6 +224,6 @@ static int check(void *self, struct sti_validation *batch, struct sti_err *err)
     return rc;
 }
 
-STI_VALIDATOR_PLUGIN("validator_json", "0.6.0", "Apache-2.0",
+STI_VALIDATOR_PLUGIN("validator_json", "0.7.0", "Apache-2.0",
                      "Accepts records that are JSON, with required fields and headers.", configure,
                      check);

@@ -77,7 +77,7 @@ class CMake(FromUrl):
         subprocess.check_output(["cmake", "--install", harness.BUILD, "--prefix", self.path("first")])
         os.rename(self.path("first"), self.path("second"))
 
-        lines = "find_package(streamit 0.6 REQUIRED)\ntarget_link_libraries(orders PRIVATE streamit::client)\n"
+        lines = "find_package(streamit 0.7 REQUIRED)\ntarget_link_libraries(orders PRIVATE streamit::client)\n"
         self.build(lines, f"-DCMAKE_PREFIX_PATH={self.path('second')}")
 
 
