@@ -21,9 +21,9 @@
 enum {
     WINDOW_RECORDS = 1024, /* a client with this many records or bytes must wait */
     WINDOW_BYTES = 1 << 20,
-    /* After this time, the records of a stuck partition must leave room for those of others. */
-    STUCK_US = 250000,
-    STUCK_WINDOWS = 16,
+    /* An unordered client carries whole requests. Their records should share one sync, and those of
+     * a stuck partition must leave room for others. */
+    UNORDERED_WINDOWS = 16,
     BATCH_BYTES = 256 << 10, /* a batch of this size gets no further record */
     ROUND_BATCHES = 64,
     POOL_RETRY_US = 50000
@@ -62,16 +62,9 @@ struct batch {
 
 /* ---- accepting ------------------------------------------------------------------------------ */
 
-/* When the window of a client grows, unless its oldest record ends before. */
-static uint64_t stuck_us(const struct sti_gateway_client *client)
-{
-    const struct record *oldest = LIST_OBJECT(list_first(&client->records), struct record, node);
-    return client->is_unordered && oldest != NULL ? oldest->accepted_us + STUCK_US : BROKER_NEVER;
-}
-
 static bool has_room(const struct sti_gateway_client *client)
 {
-    uint64_t windows = client->now_us >= stuck_us(client) ? STUCK_WINDOWS : 1;
+    uint64_t windows = client->is_unordered ? UNORDERED_WINDOWS : 1;
 
     return client->account != NULL && client->record_count < windows * WINDOW_RECORDS &&
            client->record_bytes < windows * WINDOW_BYTES;
@@ -601,9 +594,7 @@ void gateway_publish_poll(struct sti_gateway_client *client)
         results_report(client);
     }
 
-    if (!has_room(client)) {
-        (void)gateway_is_due(client, stuck_us(client));
-    } else if (gateway_is_due(client, client->writable_us)) {
+    if (has_room(client) && gateway_is_due(client, client->writable_us)) {
         client->writable_us = BROKER_NEVER;
         if (client->callbacks.writable != NULL) {
             client->callbacks.writable(client->user);

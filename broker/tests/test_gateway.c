@@ -304,7 +304,7 @@ static int publish(struct device *device, uint64_t tag, const char *topic, int32
 static unsigned fill(struct device *device, size_t len)
 {
     unsigned count = 0;
-    while (count < 2000 && publish(device, 0, "t", 0, NULL, len) == STI_OK) {
+    while (count < 20000 && publish(device, 0, "t", 0, NULL, len) == STI_OK) {
         count++;
     }
     assert_int_equal(publish(device, 0, "t", 0, NULL, len), STI_E_WOULD_BLOCK);
@@ -1283,15 +1283,17 @@ static void test_the_records_of_a_stuck_partition_leave_room_for_others(void **s
 {
     unordered_open(*state, b);
     fix_role(*state, "t", 0, 2, 2);
-    assert_int_equal(fill(b, 1), 1024);
-    assert_events(b, 300, "writable ");
+    for (int i = 0; i < 10000; i++) { /* the most of one request over HTTP */
+        PUBLISH(b, 0, "t", 0, NULL, 1);
+    }
     PUBLISH(b, 1, "t", 1, NULL, 1);
     assert_events(b, 1, "1=1@0 ");
+    unsigned more = fill(b, 1);
+    assert_in_range(more, 1, 16384 - 10000);
 
     fix_role(*state, "t", 0, 1, 1);
     virtual_host_run(vh, 300000);
-    assert_int_equal(b->stored, 1025);
-    assert_int_equal(fill(b, 1), 1024);
+    assert_int_equal(b->stored, 10001 + more);
 }
 
 static void test_an_unordered_client_keeps_its_order_while_the_node_starts(void **state)
