@@ -372,9 +372,10 @@ void group_describe(struct group_shard *shard, struct sti_group_call *call)
     struct sti_err err;
     size_t entries = 0, text = 0;
 
-    /* Kafka's description of a classic group has no entries, so it need not wait for leaders. */
-    bool with_offsets =
-        group != NULL && (group->kind != GROUP_CLASSIC || (call->flags & STI_GROUP_KAFKA) == 0);
+    /* Kafka's description of a consumer group has no lag, so it need not wait for leaders. That of a
+     * classic group has no entries at all. */
+    bool is_kafka = (call->flags & STI_GROUP_KAFKA) != 0;
+    bool with_offsets = group != NULL && (group->kind != GROUP_CLASSIC || !is_kafka);
     for (uint32_t t = 0; with_offsets && t < group->topic_count; t++) {
         entries += (size_t)group->topics[t]->count;
         text += strlen(group->topics[t]->name) + 1;
@@ -387,6 +388,8 @@ void group_describe(struct group_shard *shard, struct sti_group_call *call)
         group_call_end(call, rc, -1, &err);
         return;
     }
+
+    query->skips_leaders = is_kafka && group != NULL && group->kind != GROUP_QUEUE;
 
     const struct catalog_image *image = catalog_get(shard->broker->catalog);
     for (uint32_t t = 0; with_offsets && t < group->topic_count; t++) {

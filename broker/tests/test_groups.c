@@ -232,6 +232,15 @@ static void offsets_are_set_only_while_nobody_reads(void **state)
     assert_int_equal(o.count, 2);
     assert_int_equal(o.out[0].end, 10);
     assert_true(o.out[0].lag_ms > 0);
+
+    /* Kafka's description has the partitions, and reads none of their logs. */
+    offsets_init(&o, STI_GROUP_DESCRIBE, "g", NULL);
+    o.call.flags = STI_GROUP_KAFKA;
+    assert_int_equal(offsets_run(fix, &o), STI_OK);
+    assert_int_equal(o.count, 2);
+    assert_int_equal(o.out[0].offset, 0);
+    assert_int_equal(o.out[0].end, -1);
+
     assert_int_equal(operate(fix, &o, STI_GROUP_LIST), STI_OK);
     assert_string_equal(o.name, "g");
     assert_int_equal(operate(fix, &o, STI_GROUP_DELETE), STI_OK);

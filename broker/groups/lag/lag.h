@@ -53,6 +53,7 @@ struct group_offset_query {
     struct group_charge place;         /* from group_query_open until `done` starts */
     const struct sti_request *request; /* of the client that waits for the query, or NULL */
     char *text;                        /* free space for group_query_text */
+    bool skips_leaders;                /* it ends at once, as if no leader had answered */
     uint32_t count;
     struct group_log_offset offsets[];
 };

@@ -777,7 +777,8 @@ void group_query_send(struct group_offset_query *query)
 
         entry->status = exists ? STI_E_UNAVAILABLE : STI_E_UNKNOWN_TOPIC;
         entry->start = entry->end = entry->offset = entry->time_ms = entry->last_epoch = -1;
-        leaders[i] = exists ? topic->partitions[entry->partition].leader : -1;
+        leaders[i] =
+            exists && !query->skips_leaders ? topic->partitions[entry->partition].leader : -1;
         entry->leader_epoch = exists ? topic->partitions[entry->partition].leader_epoch : -1;
         entry->epoch_end = leaders[i] >= 0 ? GROUP_EPOCH_END_LATER : GROUP_EPOCH_END_UNKNOWN;
     }

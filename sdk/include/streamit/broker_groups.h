@@ -253,6 +253,7 @@ struct sti_group_info {
  * assignment, and FENCED if its instance id has another member id.
  * OFFSETS: member_id and member_epoch are checked, unless they are "" and negative. With `rows`
  * NULL, the result is one group with all offsets that the caller may see.
+ * DESCRIBE: the rows of a consumer group have no end and no lag.
  * DELETE_OFFSETS: each row is a partition, and needs READ for its topic. Row statuses: IN_USE (a
  * member subscribes to the topic), NOT_FOUND (there was no offset). */
 #define STI_GROUP_KAFKA 0x100u
