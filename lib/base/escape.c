@@ -4,6 +4,7 @@
 #include <stdbool.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "streamit/text.h"
 
@@ -24,11 +25,29 @@ static bool is_unsafe(uint32_t point)
     return is_separator_or_override || is_isolate;
 }
 
+/* The number of printable ASCII characters at the start of a text. */
+static size_t plain_len(const uint8_t *bytes, size_t len)
+{
+    size_t count = 0;
+    while (count < len && bytes[count] >= 0x20 && bytes[count] < 0x7f) {
+        count++;
+    }
+    return count;
+}
+
 size_t escape_text(char *out, size_t size, const void *text, size_t len)
 {
     const uint8_t *bytes = text;
     size_t at = 0, used = 0;
     while (at < len) {
+        size_t plain = plain_len(bytes + at, MIN(len - at, size - used - 1));
+        if (plain > 0) {
+            memcpy(out + used, bytes + at, plain);
+            used += plain;
+            at += plain;
+            continue;
+        }
+
         char code[16];
         uint32_t point;
         size_t step = sti_utf8_decode(bytes + at, len - at, &point);

@@ -12,7 +12,7 @@ streamit_plugin(metrics_prom plugin.c server.c console_http.c renderer.c
   console/transactions.c console/records.c console/history.c console/users.c console/clients.c console/schemas.c
   console/rows.c console/codecs.c
   console/actions.c console/produce.c console/settings.c
-  LINK lib_httpd lib_base streamit_batch PkgConfig::JANSSON m)
+  LINK lib_httpd lib_serde lib_base streamit_batch PkgConfig::JANSSON m)
 
 foreach(name pages server console actions)
   streamit_unit_test(test_metrics_prom_${name} tests/test_${name}.c tests/fake_host.c tests/promtext.c

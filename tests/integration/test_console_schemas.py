@@ -120,6 +120,17 @@ class Node(ConsoleSchemaCase):
         self.assertIn(result["next"], (1, 2, 3))
         self.assertEqual([json.loads(line)["offset"] for line in result["records"]], list(range(result["next"])))
 
+    def test_an_export_keeps_every_character_and_sends_no_unsafe_one(self):
+        self.begin()
+        values = ["", HOSTILE, 'a "b" \\ \0\n\x7f\x9b', "größe 日本 😀"]
+        produce(self.host, "t", 0, [pb.Record(value=value.encode()) for value in values])
+
+        status, body = self.host.get("/console/records?topic=t&lines=1&from=0")
+        self.assertEqual([json.loads(line)["value"] for line in json.loads(body)["records"]], values)
+        self.assertEqual((status, json.loads(body)["next"]), (200, len(values)))
+        self.assertNotRegex(body, "[\0-\x1f\x7f-\x9f\u202e]")
+        self.assertEqual(self.get(self.host, "records", topic="t", lines=1, **{"from": 4})[1]["records"], [])
+
     def test_a_registry_that_hangs_holds_up_nothing(self):
         self.begin(USERS)
         self.registry.answering.clear()

@@ -38,6 +38,8 @@ static void test_a_cut_splits_no_character(void **state)
     assert_string_equal(out, "a");
     assert_int_equal(escape_text(out, 8, "a\0b", 3), 2);
     assert_string_equal(out, "a\\u0000");
+    assert_int_equal(escape_text(out, 8, "a\tbcdefgh", 9), 6);
+    assert_string_equal(out, "a\\tbcde");
     assert_int_equal(escape_text(out, 1, "a", 1), 0);
     assert_string_equal(out, "");
 }

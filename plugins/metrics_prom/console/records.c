@@ -30,7 +30,9 @@
 #include <string.h>
 
 #include "lib/base/cursor.h"
+#include "lib/base/escape.h"
 #include "lib/base/xalloc.h"
+#include "lib/serde/json_out.h"
 #include "streamit/schema_id.h"
 
 enum {
@@ -71,6 +73,7 @@ struct records {
 
     struct sti_serde_decode decode; /* it is used if it has a size */
     uint8_t *joined;                /* its batches, if the fetch has several slices */
+    struct buffer lines;            /* JSON strings with commas, in place of `out` */
     size_t lines_bytes;
     json_t *conditions, *problem;
     struct sti_err err;
@@ -272,14 +275,35 @@ static void respond(struct console_query *q)
 static json_t *result_of(const struct records *work)
 {
     bool is_decoded = work->decode.struct_size > 0;
+    json_t *records = work->lines.len > 0 ? NULL : work->out;
 
     return json_pack(
-        "{s:I,s:I,s:I,s:I,s:I,s:O,s:o*,s:o*,s:o*,s:O*,s:O*}", "start", (json_int_t)work->start,
+        "{s:I,s:I,s:I,s:I,s:I,s:O*,s:o*,s:o*,s:o*,s:O*,s:O*}", "start", (json_int_t)work->start,
         "end", (json_int_t)work->end, "from", (json_int_t)work->from, "next",
-        (json_int_t)work->next, "skipped", (json_int_t)work->skipped, "records", work->out,
-        "keyless", work->keyless < 0 ? NULL : json_integer(work->keyless), "has_schemas",
+        (json_int_t)work->next, "skipped", (json_int_t)work->skipped, "records", records, "keyless",
+        work->keyless < 0 ? NULL : json_integer(work->keyless), "has_schemas",
         work->has_schemas ? json_true() : NULL, "decoded", is_decoded ? json_true() : NULL,
         "conditions", work->conditions, "problem", work->problem);
+}
+
+/* Lines do not pass through Jansson, which would need three quarters of the time of an export.
+ * @return as console_dump */
+static char *result_dump(struct records *work)
+{
+    char *others = console_dump(result_of(work));
+    if (others == NULL || work->lines.len == 0) {
+        return others;
+    }
+
+    buffer_put8(&work->lines, '\0');
+    char *lines = work->lines.failed ? NULL : escape_copy((const char *)work->lines.data), *text;
+    if (lines == NULL || asprintf(&text, "{\"records\":[%s],%s", lines, others + 1) < 0) {
+        text = NULL;
+    }
+
+    free(lines);
+    free(others);
+    return text;
 }
 
 /* Free the slot. The query ends on the strand, where its client pays for the time that it took. */
@@ -295,7 +319,8 @@ static void finish(struct records *work, int rc)
 
     q->status = rc;
     q->err = work->err;
-    q->work = rc != STI_OK ? NULL : console_dump(result_of(work));
+    q->work = rc != STI_OK ? NULL : result_dump(work);
+    free(work->lines.data);
     json_decref(work->out);
     json_decref(work->conditions);
     json_decref(work->problem);
@@ -329,9 +354,20 @@ static void on_row(struct sti_serde_decode *call, const struct sti_serde_row *ro
 {
     struct records *work = call->user;
 
+    if (row->line == NULL) {
+        (void)row_add(work, console_decoded_row(row));
+        return;
+    }
+
+    if (work->lines.len > 0) {
+        json_put(&work->lines, ",");
+    }
     work->lines_bytes += row->line_len;
-    (void)row_add(work, row->line != NULL ? json_stringn(row->line, row->line_len)
-                                          : console_decoded_row(row));
+    if (!json_put_string(&work->lines, row->line, row->line_len)) {
+        (void)sti_err_set(&work->err, STI_E_INTERNAL, "a decoded record is not UTF-8");
+    } else if (work->lines.failed) {
+        (void)sti_err_set(&work->err, STI_E_NO_MEMORY, "no memory to show a record");
+    }
 }
 
 static void on_condition(struct sti_serde_decode *call, uint32_t index, const char *warning)
@@ -349,7 +385,7 @@ static void on_condition(struct sti_serde_decode *call, uint32_t index, const ch
 static void on_decoded(struct sti_serde_decode *call)
 {
     struct records *work = call->user;
-    int rc = work->err.code; /* of row_add */
+    int rc = work->err.code; /* of on_row */
 
     if (call->status == STI_E_MESSAGE_TOO_LARGE) {
         work->skipped += call->next - call->from;
