@@ -9,18 +9,9 @@ import kafka_queue
 import kafka_wire
 from cluster import ClusterCase
 from grpc_client import pb
-from queue_states import DEAD_LETTER_TOPIC, half_done, wait_for
+from queue_states import DEAD_LETTER_TOPIC, fail_all, half_done, wait_for
 
 LOCK = "share.record.lock.duration.ms"
-
-
-def fail_all(case, server, kafka, values):
-    """Produce jobs to the topic t, and let the group q give them up."""
-    case.cli(server, "group", "alter", "q", "--config", "share.delivery.count.limit=1")
-    case.cli(server, "produce", "t", data=b"".join(value + b"\n" for value in values))
-    with kafka_queue.Worker(kafka, "q", ["t"]) as worker:
-        worker.acknowledge(worker.take(len(values)), kafka_queue.RELEASE)
-    wait_for(case, server, "q", failed=len(values), committed=len(values), lag=0, unfinished=0, dead=0)
 
 
 class OneNode(harness.TestCase):

@@ -61,6 +61,9 @@ class Folders(ClusterCase):
             "config": {key: row["value"] for key, row in out["config"].items() if row["source"] == "topic"},
         }
 
+    def level(self, servers):
+        return self.cli(servers, "cluster", "describe", options=["--json"]).json["feature_level"]
+
     def queue(self, servers):
         out = self.cli(servers, "group", "describe", "workers", options=["--json"]).json
         return {

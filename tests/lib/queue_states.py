@@ -34,3 +34,12 @@ def wait_for(case, server, group, **expected):
 
     harness.until(lambda: f"{seen.get('partitions')} has {expected}", described)
     return seen
+
+
+def fail_all(case, server, kafka, values):
+    """Produce jobs to the topic t, and let the group q give them up."""
+    case.cli(server, "group", "alter", "q", "--config", "share.delivery.count.limit=1")
+    case.cli(server, "produce", "t", data=b"".join(value + b"\n" for value in values))
+    with kafka_queue.Worker(kafka, "q", ["t"]) as worker:
+        worker.acknowledge(worker.take(len(values)), kafka_queue.RELEASE)
+    wait_for(case, server, "q", failed=len(values), committed=len(values), lag=0, unfinished=0, dead=0)

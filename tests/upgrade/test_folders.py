@@ -35,9 +35,9 @@ class Open(Folders):
         if "plugins" in written:
             plugin_data.write_on(self, leader("mixed"), written["plugins"])
 
-    def check_level(self, node):
-        """Old data gets the level of 0.6.0 by itself. A higher one would close the way back."""
-        self.assertEqual(self.cli(node, "cluster", "describe", options=["--json"]).json["feature_level"], 7)
+    def check_level(self, node, written):
+        """Data keeps its level. Older data gets that of 0.6.0 by itself: a higher one would close the way back."""
+        self.assertEqual(self.level(node), written.get("level", 7))
 
     def test_standalone(self):
         """The folder of a node that was stopped."""
@@ -52,7 +52,7 @@ class Open(Folders):
                 else:
                     node.start()
 
-                self.check_level(node)
+                self.check_level(node, written)
                 self.check(node, lambda _, node=node: node, written)
                 self.write_on(node, lambda _, node=node: node, written)
                 node.restart()
@@ -109,7 +109,7 @@ class Open(Folders):
         self.cli(None, "cluster", "recover", "--config", config)
         nodes.start(1)
         nodes.wait_formed()
-        self.check_level(nodes[1])
+        self.check_level(nodes[1], written)
         for topic in [*topics, "__consumer_offsets"]:
             harness.until(f"node 1 leads {topic}", lambda topic=topic: self.led_by_force(nodes, topic))
         nodes.start(2, 3)
@@ -140,7 +140,7 @@ class Write(Folders):
         add_plugins(self.folder, node, forwarder)
 
         written = self.write(node.start(), lambda _: node, 1, node.restart)
-        written["plugins"] = plugin_data.write(self, node)
+        written["plugins"], written["level"] = plugin_data.write(self, node), self.level(node)
         plugin_data.forward(self, node, centre, "old")
         self.assertEqual(node.stop(), 0)
         self.archive("standalone", node, written)
@@ -157,7 +157,7 @@ class Write(Folders):
                 nodes.wait_in_sync("mixed")
 
         written = self.write(nodes.servers, lambda topic: nodes.leader(topic, 0), 3, restart)
-        written["plugins"] = plugin_data.write(self, nodes[1])
+        written["plugins"], written["level"] = plugin_data.write(self, nodes[1]), self.level(nodes[1])
         for topic in *written["settings"], *plugin_data.TOPICS:
             nodes.wait_in_sync(topic)
         nodes.close()

@@ -1,5 +1,5 @@
 #!/usr/bin/env tests/python
-"""Transactions, users, rules, quotas and tiered topics of earlier releases are whole, and can be used further.
+"""Transactions, users, rules, quotas, tiered topics and backlogs of earlier releases are whole, and can be used further.
 
     test_state.py              check the archives in folders/
     test_state.py --write      add the archives of the version in STREAMIT_BUILD: before its release, and never again
@@ -13,11 +13,18 @@ import shutil
 import sys
 
 import harness
+import kafka_queue
 import kafka_security
+import mqtt_case
+import mqtt_wire
+import queue_states
+import receiver
+import registry_case
 from data_folders import FOLDERS, SETS, SMALL, SNAPSHOTS, Folders
 from kafka_security import PASSWORD, SHA_256, SHA_512
 from kafka_transactions import Producer, codes, settled
 from kafka_wire import Error
+from mqtt_device import Device
 
 LASTING = [*SETS, "broker.transactional_id_expiration_ms=36500d"]
 PROTOCOLS = {"old": False, "new": True}  # Kafka has two for transactions
@@ -196,6 +203,9 @@ class Users(StateCase):
         ):
             self.as_admin(node, words)
 
+        token = self.as_admin(node, "login").out.strip()
+        self.cli(node, "--allow-plaintext", "logout", env={**os.environ, "STREAMIT_TOKEN": token})
+
         wire = self.wire(node).login("admin")
         self.assertEqual(wire.set_user("bob", mechanism=2), Error.NONE)
         rule = kafka_security.rule(kafka_security.TOPIC, "local", kafka_security.WRITE, principal="User:bob")
@@ -273,6 +283,65 @@ class Tiered(StateCase):
             self.assertEqual(self.committed_values(node, "tiered"), ["committed", *UPLOADED])
 
 
+class Backlogs(StateCase):
+    """What waits for somebody, from version 0.7.0 on: the messages of an MQTT session, the failed records of a queue,
+    and the records of forwarder_http. A schema with metadata is stored beside them."""
+
+    NEVER_EXPIRES = 0xFFFFFFFF
+    METADATA = {"properties": {"owner": "billing"}}
+
+    def setUp(self):
+        super().setUp()
+        self.hook = receiver.Receiver()
+        self.addCleanup(self.hook.close)
+        plugins = mqtt_case.instances() + registry_case.instances() + receiver.plugin(self.hook.url, "devices")
+        self.config = harness.with_plugins(self.folder, plugins)
+
+    def device(self, node, name="pump"):
+        return Device(mqtt_wire.Connection(node.listeners["transport_tcp"]), name, expiry_s=self.NEVER_EXPIRES)
+
+    def forwarded(self, node):
+        group = self.cli(node, "group", "describe", "streamit.forwarder.forwarder_http", "--json", status=None)
+        return group.status == 0 and [row["committed"] for row in group.json["partitions"]]
+
+    def write_backlogs(self):
+        node = self.node(sets=LASTING, config=self.config).start()
+        for topic in "t", "devices":
+            self.cli(node, "topic", "create", topic, "--partitions=1", *SMALL)
+        queue_states.fail_all(self, node, node.kafka, [b"a", b"b"])
+        with registry_case.Api(node) as api:
+            api.register("orders", '"int"', metadata=self.METADATA)
+            written = {"guid": api.get("/subjects/orders/versions/1")["guid"]}
+
+        device = self.device(node)
+        self.assertEqual(device.subscribe("devices/pump/#"), [1])
+        self.cli(node, "produce", "devices", "--key-separator==", data=b"pump/speed=1\n")
+        self.assertEqual(device.take().value, "1")
+        device.leave()
+        harness.until("the forwarder has committed", lambda: self.forwarded(node) == [1])
+
+        self.hook.close()
+        self.cli(node, "produce", "devices", "--key-separator==", data=b"pump/speed=2\nfan/speed=3\npump/speed=4\n")
+        self.assertEqual(node.stop(), 0)
+        self.archive("backlogs", node, written)
+
+    def test_each_gets_what_it_has_missed_and_nothing_else(self):
+        for node, written in self.opened("backlogs", self.config):
+            self.hook.requests.clear()
+            device = self.device(node.start())
+            self.cli(node, "produce", "devices", "--key-separator==", data=b"pump/speed=5\n")
+            self.assertEqual((device.present, device.values_until(5)), (True, ["2", "4"]))
+            device.leave()
+            self.assertEqual(self.hook.wait_values(4), [2, 3, 4, 5])
+
+            self.assertEqual(self.cli(node, "group", "retry", "q", "--json").json["records"], 2)
+            with kafka_queue.Worker(node.kafka, "q", ["t"]) as worker:
+                self.assertEqual([job.value for job in worker.take(2)], [b"a", b"b"])
+
+            with registry_case.Api(node) as api:
+                self.assertEqual(api.get(f"/schemas/guids/{written['guid']}")["metadata"], self.METADATA)
+
+
 def batches_of(segment):
     """The bytes of each batch. Padding may follow the last one."""
     batches, pos = [], 0
@@ -282,7 +351,13 @@ def batches_of(segment):
     return batches
 
 
-WRITERS = "Transactions.write_stopped", "Transactions.write_crashed", "Users.write_users", "Tiered.write_tiered"
+WRITERS = (
+    "Transactions.write_stopped",
+    "Transactions.write_crashed",
+    "Users.write_users",
+    "Tiered.write_tiered",
+    "Backlogs.write_backlogs",
+)
 
 if __name__ == "__main__":
     if sys.argv[1:] == ["--write"]:
