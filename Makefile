@@ -23,7 +23,7 @@ CLIENTS    ?= grpc kafka
 PARTS      ?=
 # Areas, classes or methods for `make test-kafka-suite`, e.g. TESTS='rules FetchRequestTest'; all by default.
 TESTS      ?=
-# Duration and seed of `make soak`. A run has each kind of event at least once, which takes about 4 minutes.
+# Duration and seed of `make soak`. A run has each kind of event at least once, which takes about 9 minutes.
 SOAK_MINUTES ?= 45
 SOAK_SEED    ?= 1
 # Extra arguments for bench/run.py, e.g. BENCH_ARGS='--dir /data --priority'.

@@ -83,13 +83,13 @@ class Layer:
             with open(self.boot_id, "w", encoding="ascii") as file:
                 file.write(boot_id + "\n")
 
-    def prefix(self):
-        """What stands before the daemon's own command line."""
+    def prefix(self, journal=True):
+        """What stands before the daemon's own command line. With journal=False, that process records nothing."""
         sets = [f"LD_PRELOAD={LIBRARY}", f"FAULTFS_ROOT={self.root}", f"FAULTFS_CONTROL={self.control}"]
         sets += (
             [f"ASAN_OPTIONS={os.environ.get('ASAN_OPTIONS', '')}:verify_asan_link_order=0"] if harness.SANITIZED else []
         )
-        sets += [f"FAULTFS_JOURNAL={self.journal}"] if self.journal else []
+        sets += [f"FAULTFS_JOURNAL={self.journal}"] if self.journal and journal else []
         sets += [f"FAULTFS_BOOT_ID={self.boot_id}"] if self.boot_id else []
         sets += [] if self.real_sync else ["FAULTFS_NOSYNC=1"]
         return ["/usr/bin/env", *sets]

@@ -143,6 +143,20 @@ class QueueCursor(Cursor):
         return [number for number, state in enumerate(self.states[stream][:end].ljust(end, b"\0")) if not state]
 
 
+class DenseOffsets:
+    """A reader that continues exactly where it was, in a topic without transactions or compaction."""
+
+    def __init__(self, name, report):
+        self.name, self.report = name, report
+        self.next = collections.Counter()  # by partition
+
+    def read(self, partition, offset):
+        if offset != (due := self.next[partition]):
+            rule = "lost" if offset > due else "repeated or out of order"
+            self.report(rule, self.name, f"partition {partition}: offset {offset} instead of {due}")
+        self.next[partition] = offset + 1
+
+
 class SchemaIds:
     """A schema keeps its id, and an id its schema, also after a deletion. Any thread may call."""
 

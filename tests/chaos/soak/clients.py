@@ -22,6 +22,7 @@ from client_driver import Driver
 from cluster_load import ENDLESS
 from confluent_kafka import KafkaError, KafkaException, TopicPartition
 from deployment import GATEWAY_TOPIC, PASSWORD, SHARED_TOPIC, USER
+from followers import Followers
 from gateways import Gateways
 
 TOPICS = {
@@ -220,9 +221,9 @@ class Clients:
     def start(self):
         for topic, settings in {**TOPICS, SHARED_TOPIC: [], GATEWAY_TOPIC: []}.items():
             self.deployment.cli("topic", "create", topic, "--partitions", len(PARTITIONS), "--replication=3", *settings)
-        self.deployment.cli("group", "alter", QUEUE_GROUP, "--config=share.auto.offset.reset=earliest")
         self.deployment.start_mirror(READ_TOPICS, [KAFKA_GROUP, DRIVER_GROUP])
         self.deployment.start_site()
+        followers = Followers(self).start()
 
         for topic, producer in itertools.product(TOPICS, PRODUCERS):
             self.writers.append(self._thread(f"{producer.library} producer of {topic}", self._produce, producer, topic))
@@ -239,6 +240,7 @@ class Clients:
             (checks.Cursor("libstreamit group", repeats=True), ["plain"], self._read_driver),
             (self.queue, ["queue"], self._work),
             (checks.Cursor("HTTP reader"), [GATEWAY_TOPIC], self.gateways.read_http),
+            *followers,
         ):
             self.cursors[cursor] = topics
             for topic, partition in itertools.product(topics, PARTITIONS):

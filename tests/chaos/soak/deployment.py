@@ -6,23 +6,26 @@ import os
 import shutil
 import ssl
 import subprocess
+import threading
 import time
 
 import certificates
 import checks
 import cluster
-import faultfs
 import harness
 import kafka_wire
 import links
+import machine
 import mirrors
 import mixed_load
-import sites
+import receiver
 from kafka_wire import Error
 
 ZONES = "abc"
 OUTAGE_S = checks.STALL_S + 5  # a client that only waits for the end of a fault must fail the test
 REPAIR_AFTER_S = 2 * OUTAGE_S
+POWER_CUTS = 2  # in one event, so that the second meets nodes that have just recovered
+POWERED_S = 5, 35  # the range of the time before each; a segment lasts 30 s
 USER, PASSWORD = "app", "password-of-the-soak-test"
 SHARED_TOPIC = "shared"  # keeps the state of short-lived producers and groups until that expires
 GATEWAY_TOPIC = "gateways"  # gets the records of HTTP, MQTT and the site
@@ -67,11 +70,15 @@ class Deployment:
         self.mirror = None
         self.links = links.Links()
         self.zone_cut_off = None
+        self.has_power, self.power_cuts = True, 0
+        self.listens = threading.Event()  # clear from a power cut until the nodes have started
+        self.listens.set()
+        self.receiver = receiver.Receiver(lambda _: 503)  # until its reader has started
 
         self.cluster = cluster.Cluster(folder, brokers=6, sets=[METADATA_RETENTION], proxied=True)
         self.cluster.options = self.login("admin")
-        self.steady = self.cluster[1]  # it is never restarted
-        self.zones, self.disks = {}, {}  # by node id
+        self.steady = self.cluster[1]  # only cut_power restarts it
+        self.zones = {}  # by node id
         for node, zone in zip(self.cluster.nodes.values(), itertools.cycle(ZONES)):
             self._place(node, zone)
 
@@ -96,8 +103,9 @@ class Deployment:
         node.https = self.tls
 
     def _place(self, node, zone):
+        forwarder = receiver.plugin(self.receiver.url, GATEWAY_TOPIC)
         node.config = harness.with_store(self.folder, node.config)
-        node.config = harness.with_plugins(self.folder, GATEWAYS, node.config)
+        node.config = harness.with_plugins(self.folder, GATEWAYS + forwarder, node.config)
         for listener, port in GATEWAY_PORTS.items():
             node.sets += [f"plugins.{listener}.host={node.host}", f"plugins.{listener}.port={port}"]
         self._configure(node, self.ca.node(node.id, node.host), "peer_grpc", *GATEWAY_PORTS)
@@ -106,9 +114,7 @@ class Deployment:
         self.zones[node.id] = zone
         node.proxy = links.Proxy(self.links, node, zone)
 
-        if node is not self.steady:
-            self.disks[node.id] = faultfs.Layer(self.folder, node.data_dir, name=f"disk{node.id}")
-            node.prefix = self.disks[node.id].prefix()
+        node.prefix = machine.Machine(node, self.folder).layer.prefix(journal=False)
 
     # ---- access
 
@@ -142,9 +148,15 @@ class Deployment:
     def cli(self, *words, user="admin", server=None, data=""):
         """Run a command that must succeed. Returns its output."""
         command = [harness.CLI, *self.login(user), "--server", server or self.cluster.servers, *map(str, words)]
-        result = subprocess.run(command, input=data, capture_output=True, text=True, timeout=harness.WAIT_S)
-        assert result.returncode == 0, f"{words}: {result.stderr}"
-        return result.stdout
+        while True:
+            self.listens.wait(harness.WAIT_S)
+            cuts = self.power_cuts
+            result = subprocess.run(command, input=data, capture_output=True, text=True, timeout=harness.WAIT_S)
+
+            # A command does not wait if every server refuses its first connection.
+            if result.returncode == 0 or cuts == self.power_cuts or "connection refused" not in result.stderr:
+                assert result.returncode == 0, f"{words}: {result.stderr}"
+                return result.stdout
 
     # ---- start and end
 
@@ -177,7 +189,6 @@ class Deployment:
         }
         self.site.sets += [f"plugins.forwarder_kafka.{key}={value}" for key, value in forwarder.items()]
         self.site.sets += ["plugins.transport_tcp.host=127.0.0.1", "plugins.transport_tcp.port=0"]
-        self.site.sets.append(sites.QUICK_SYNCS)
         self.site.start()
 
     def wait_healthy(self):
@@ -211,6 +222,7 @@ class Deployment:
             if node.process:
                 node.kill()
         self.cluster.close()
+        self.receiver.close()
 
     # ---- events: each returns what it has happened to
 
@@ -245,7 +257,7 @@ class Deployment:
     def fail_disk(self):
         """All writes and syncs fail. Then the node gets an empty disk."""
         node = self.rng.choice(self._restartable())
-        rule = self.disks[node.id].rule("write", "sync", error=errno.EIO)
+        rule = node.machine.layer.rule("write", "sync", error=errno.EIO)
         end = time.monotonic() + OUTAGE_S
         while time.monotonic() < end and node.process.poll() is None:
             time.sleep(0.1)
@@ -258,13 +270,46 @@ class Deployment:
         node.start()
         return node.name
 
-    def rolling_restart(self):
-        for node in self._restartable():
+    def _restart(self, nodes):
+        for node in nodes:
             assert node.stop() == 0, node.log_text()
             node.start()
             harness.until(f"{node.name} is in sync", lambda: node.get("/in-sync")[0] == 200)
             self.wait_healthy()
+
+    def rolling_restart(self):
+        self._restart(self._restartable())
         return f"all but {self.steady.name}"
+
+    def cut_power(self):
+        """All nodes stop at the same moment, and each loses any part of what it has not synced. For that, they must
+        record their writes, which they do only during this event: a long record would take minutes to replay."""
+        nodes = self.cluster.running
+
+        def record_writes(wanted):
+            for node in nodes:
+                node.prefix = node.machine.layer.prefix(journal=wanted)
+
+        record_writes(True)
+        self._restart(nodes)
+
+        for left in reversed(range(POWER_CUTS)):
+            self.wait_healthy()
+            time.sleep(self.rng.uniform(*POWERED_S))
+
+            self.listens.clear()
+            self.has_power, self.power_cuts = False, self.power_cuts + 1
+            for node in nodes:
+                node.process.kill()
+            for node in nodes:
+                node.kill()
+                node.machine.lose_power(self.rng)
+
+            record_writes(left > 0)
+            self.has_power = True
+            self.cluster.start()
+            self.listens.set()
+        return f"all nodes, {POWER_CUTS} times"
 
     def reload(self):
         for node in self.cluster.running:
@@ -308,7 +353,8 @@ class Deployment:
             old.stop()
         old.wipe()
         del self.cluster.nodes[old.id]
-        self.disks.pop(old.id).close()
+        old.machine.close()
+        os.rmdir(old.machine.disk)
 
     def replace_node(self):
         old, new = self._add_successor()
@@ -332,6 +378,7 @@ class Deployment:
 
 
 EVENTS = [
+    Deployment.cut_power,
     Deployment.crash_node,
     Deployment.fail_disk,
     Deployment.crash_zone,

@@ -25,6 +25,7 @@ WRITERS = "http", "mqtt", "site"
 PERIOD_S = 1  # each writer sends one record to each partition in a period
 SCHEMA_PAUSE_S = 2
 TIMEOUT_S = 2  # a node that is cut off may hold a request for longer than a client is allowed to stall
+SITE_TIMEOUT_S = 10  # as its guide advises, because a site syncs only once a second
 STAY_S = 10  # then a client moves on by itself, or all would end up at the node that is never restarted
 
 # A schema contains the name of its subject, such as Sa17.
@@ -51,13 +52,16 @@ class Http:
         self.connection = http.client.HTTPSConnection(node.host, port, timeout=TIMEOUT_S, context=deployment.tls)
         self.close = self.connection.close
 
+    def request(self, method, path, body, headers):
+        login = base64.b64encode(f"{USER}:{PASSWORD}".encode()).decode()
+        self.connection.request(method, path, body, {"Authorization": f"Basic {login}", **headers})
+        return self.connection.getresponse()
+
     def call(self, method, path, body=None, content_type="application/json", allowed=(), stale=()):
         """Returns the JSON of the response. `allowed` are statuses that count as a success. `stale` are those that a
         node may give only while it is cut off, because it lacks the newest records."""
-        login = base64.b64encode(f"{USER}:{PASSWORD}".encode()).decode()
         was_cut_off = self.deployment.is_cut_off(self.node)
-        self.connection.request(method, path, body, {"Authorization": f"Basic {login}", "Content-Type": content_type})
-        response = self.connection.getresponse()
+        response = self.request(method, path, body, {"Content-Type": content_type})
         status, data = response.status, response.read()
 
         if status in (503, 504) or (status in stale and (was_cut_off or self.deployment.is_cut_off(self.node))):
@@ -69,20 +73,23 @@ class Http:
 class Mqtt:
     """A connection with MQTT 3.1.1. A node closes it if the client should try again."""
 
-    SERVER_UNAVAILABLE = 3
+    SERVER_UNAVAILABLE, CLEAN_SESSION = 3, 2
 
-    def __init__(self, address, tls=None, login=(), topic_filter=None):
-        self.wire = mqtt_wire.Connection(address, tls, TIMEOUT_S)
+    def __init__(self, address, tls=None, login=(), topic_filter=None, client_id="", timeout_s=TIMEOUT_S):
+        """With a `client_id`, it has a persistent session, and subscribes with QoS 1."""
+        qos = 1 if client_id else 0
+        connect = mqtt_wire.connect(*login, flags=0 if client_id else self.CLEAN_SESSION, client_id=client_id)
+        self.wire = mqtt_wire.Connection(address, tls, timeout_s)
         with contextlib.ExitStack() as on_failure:
             on_failure.callback(self.close)
-            _, (_, code) = self._next(mqtt_wire.CONNACK, mqtt_wire.connect(*login))
+            _, (self.session_present, code) = self._next(mqtt_wire.CONNACK, connect)
             if code == self.SERVER_UNAVAILABLE:
                 raise Unavailable("CONNACK")
             assert code == 0, f"CONNACK has the code {code}"
 
             if topic_filter:
-                _, response = self._next(mqtt_wire.SUBACK, mqtt_wire.subscribe(topic_filter))
-                assert response[2:] == b"\0", f"SUBACK is {response}"
+                _, response = self._next(mqtt_wire.SUBACK, mqtt_wire.subscribe(topic_filter, options=qos))
+                assert response[2:] == bytes([qos]), f"SUBACK is {response}"
             on_failure.pop_all()
 
     def close(self):
@@ -107,6 +114,13 @@ class Mqtt:
     def receive(self):
         """The name and the payload of the next message."""
         return self._message(self._next(mqtt_wire.PUBLISH)[1])
+
+    def receive_qos_1(self):
+        """The name, the payload and the packet ID of the next message."""
+        kind, body = self._next(None)
+        assert kind & ~mqtt_wire.DUP == mqtt_wire.PUBLISH | mqtt_wire.QOS_1, (kind, body)
+        end = 2 + int.from_bytes(body[:2], "big")
+        return body[2:end].decode(), body[end + 2 :].decode(), int.from_bytes(body[end : end + 2], "big")
 
     def retained(self):
         """The payload of a new subscription's retained message, or None. That would come before the PINGRESP."""
@@ -178,17 +192,18 @@ class Gateways:
 
     def _other_zone(self, previous):
         nodes, zones = self.deployment.cluster.running, self.deployment.zones
-        return random.choice([node for node in nodes if not previous or zones[node.id] != zones[previous.id]])
+        others = [node for node in nodes if not previous or zones[node.id] != zones[previous.id]]
+        return random.choice(others or [self.deployment.steady])  # in a power cut, none runs
 
-    def _session(self, name, connect, node=None):
+    def session(self, name, connect, node=None):
         """With a `node`, it uses only that one."""
         return Session(name, self.report, connect, (lambda _: node) if node else self._other_zone)
 
     def _http(self, name, port, node=None):
-        return self._session(name, functools.partial(Http, self.deployment, port), node)
+        return self.session(name, functools.partial(Http, self.deployment, port), node)
 
-    def _connect_mqtt(self, node, topic_filter=None):
-        return Mqtt(f"{node.host}:{MQTT_PORT}", self.deployment.tls, (USER, PASSWORD), topic_filter)
+    def connect_mqtt(self, node, topic_filter=None, client_id=""):
+        return Mqtt(f"{node.host}:{MQTT_PORT}", self.deployment.tls, (USER, PASSWORD), topic_filter, client_id)
 
     # ---- records
 
@@ -223,13 +238,14 @@ class Gateways:
         self._write("http", self._http("HTTP producer", RECORDS_PORT), send)
 
     def _publish(self):
-        session = self._session("MQTT publisher", self._connect_mqtt)
+        session = self.session("MQTT publisher", self.connect_mqtt)
         self._write("mqtt", session, lambda connection, key, value: connection.publish(f"{GATEWAY_TOPIC}/{key}", value))
 
     def _publish_at_site(self):
         """The site stores each message in its fallback topic, with the name as the key, and forwards it."""
         site = self.deployment.site
-        session = self._session("device of the site", lambda _: Mqtt(site.listeners["transport_tcp"]), site)
+        address = site.listeners["transport_tcp"]
+        session = self.session("device of the site", lambda _: Mqtt(address, timeout_s=SITE_TIMEOUT_S), site)
         self._write("site", session, Mqtt.publish)
 
     def read_http(self, cursor, _topics):
@@ -249,14 +265,14 @@ class Gateways:
 
         def connect(node):
             nonlocal cursor
-            connection = self._connect_mqtt(node, f"{GATEWAY_TOPIC}/#")
+            connection = self.connect_mqtt(node, f"{GATEWAY_TOPIC}/#")
             cursor = checks.Cursor(name, {stream: len(stream.offsets) for stream in self.streams.values()})
             return connection
 
         for partition in range(len(KEYS)):
             self.progress.made(f"{name} of {GATEWAY_TOPIC}-{partition}")
 
-        with self._session(name, connect) as session:
+        with self.session(name, connect) as session:
             while not self.clients.stop_writing.is_set():
                 # Silence is a failure, except at the end.
                 message = session.call(lambda mqtt: not self.clients.stop_writing.is_set() and mqtt.receive())
@@ -324,7 +340,7 @@ class Gateways:
                 self.report("stalled", node.name, str(error))
 
         self.retained += 1
-        with self._session("publisher of the retained message", self._connect_mqtt) as session:
+        with self.session("publisher of the retained message", self.connect_mqtt) as session:
             session.call(lambda mqtt: mqtt.publish(RETAINED_NAME, str(self.retained), mqtt_wire.RETAIN))
 
     def _check_schemas(self, node, schemas):
@@ -337,8 +353,8 @@ class Gateways:
         if not self.retained:
             return
 
-        connect = functools.partial(self._connect_mqtt, topic_filter=RETAINED_NAME)
-        with self._session("reader of the retained message", connect, node) as session:
+        connect = functools.partial(self.connect_mqtt, topic_filter=RETAINED_NAME)
+        with self.session("reader of the retained message", connect, node) as session:
             value = session.call(Mqtt.retained, checks.STALL_S)
         if value != str(self.retained):
             self.report("lost", "the retained message", f"{node.name} has {value} instead of {self.retained}")

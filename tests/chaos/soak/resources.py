@@ -7,7 +7,7 @@ import re
 import statistics
 
 MIB = 1 << 20
-STEADY, OTHERS = "node 1 (never restarted)", "other nodes (mean)"
+STEADY, OTHERS = "node 1 (keeps running)", "other nodes (mean)"
 COLORS = {STEADY: "#d9480f", OTHERS: "#1c7ed6", "standby": "#2f9e44", "mirror": "#ae3ec9", "site": "#e8a200"}
 GRAY = "#808890"  # readable on light and dark pages
 METADATA, INTERNAL, DATA, OTHER = "disk: metadata", "disk: internal topics", "disk: topics", "disk: other files"

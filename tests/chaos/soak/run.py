@@ -36,7 +36,7 @@ class Soak:
         self.events, self.event = 0, "start"
         self.violations = set()
         self.interrupted = False
-        self.samples = []
+        self.samples, self.sampling = [], True
         self.longest = collections.defaultdict(lambda: (0, ""))  # (seconds, client), by the number of the event
         self.ending = threading.Event()
         self.watcher = threading.Thread(target=self._guard, args=(self._watch,), daemon=True)
@@ -70,12 +70,12 @@ class Soak:
             before_s = sampled_s = self.elapsed_s()
             longest_s = 0
             while not self.ending.wait(TICK_S):
-                # While this program does not run, its clients cannot. That is no fault of the cluster.
+                # Clients cannot continue while this program does not run, or while no node has power.
                 now_s = self.elapsed_s()
-                wait_s, client = self.progress.advance(min(now_s - before_s, 2))
+                wait_s, client = self.progress.advance(min(now_s - before_s, 2) if self.deployment.has_power else 0)
                 self.longest[self.events] = max(self.longest[self.events], (wait_s, client))
                 before_s, longest_s = now_s, max(longest_s, wait_s)
-                if now_s < sampled_s + SAMPLE_S:
+                if now_s < sampled_s + SAMPLE_S or not self.sampling:
                     continue
 
                 values = {**resources.sample(self.deployment), (resources.WAIT, "cluster"): longest_s}
@@ -107,11 +107,20 @@ class Soak:
         self.watcher.start()
         self.deployment.wait_healthy()
 
+        # A power cut restarts the steady node too, which would hide a leak. So it comes first and last.
+        power_cuts = [event for event in events if event is Deployment.cut_power]
+        for event in power_cuts:
+            self._play_event(event)
+
         # Each round has every event once, so that the thirds of a run are alike. The first round is always completed.
-        pending = []
+        others, pending = [event for event in events if event not in power_cuts] or power_cuts, []
         while self.events < len(events) or self.elapsed_s() < duration_s:
-            pending = pending or self.rng.sample(events, len(events))
+            pending = pending or self.rng.sample(others, len(others))
             self._play_event(pending.pop())
+
+        self.sampling = False
+        for event in power_cuts:
+            self._play_event(event)
 
         self.event = "end"
         self.ending.set()

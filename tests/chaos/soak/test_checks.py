@@ -109,6 +109,20 @@ class RetriedRecords(SoakCheckCase):
         self.assert_reported("two records")
 
 
+class Offsets(SoakCheckCase):
+    def test_a_stream_skips_and_repeats_no_offset(self):
+        offsets = checks.DenseOffsets("stream", self.report)
+        for partition, offset, rules in [
+            (0, 0, []),
+            (1, 0, []),
+            (0, 1, []),
+            (0, 1, ["repeated or out of order"]),
+            (1, 2, ["lost"]),
+        ]:
+            offsets.read(partition, offset)
+            self.assert_reported(*rules)
+
+
 class Schemas(SoakCheckCase):
     def test_names_and_ids_stay_paired(self):
         ids = checks.SchemaIds(self.report)
