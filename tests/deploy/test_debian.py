@@ -1,6 +1,6 @@
 #!/usr/bin/env tests/python
-"""An ordinary user with the umask 002 runs the two commands of the README on a bare Debian 13, with the files of the
-last commit. Its /tmp is a tmpfs, as after a default installation.
+"""An ordinary user with the umask 002 runs the two commands of the README on a bare Debian 12 and 13, with the files
+of the last commit. Its /tmp is a tmpfs, as after a default installation.
 
 `make run` listens on the ports of etc/standalone.cfg, so they must be free on this machine.
 """
@@ -33,10 +33,16 @@ make test
 
 
 @unittest.skipIf(containers.missing(), f"this needs {containers.missing()}")
-class Debian13(harness.TestCase):
-    def test_run_and_test(self):
+class BareDebian(harness.TestCase):
+    def test_12(self):
+        self.run_and_test("bookworm")
+
+    def test_13(self):
+        self.run_and_test("trixie")
+
+    def run_and_test(self, release):
         root = self.path("machine")
-        containers.bare_debian(root, "trixie")
+        containers.bare_debian(root, release)
         shutil.copy("/etc/resolv.conf", f"{root}/etc/resolv.conf")
         containers.sh(
             "git", "-C", harness.ROOT, "archive", "--prefix=streamit/", "--output", f"{root}/source.tar", "HEAD"
