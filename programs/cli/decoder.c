@@ -69,9 +69,9 @@ static int credentials_read(struct cli_decoder *decoder, struct sti_err *err)
 
 /* ---- the cluster's own registry ---- */
 
-static int own_locate(void *cli, json_t **out, struct sti_err *err)
+static int own_locate(void *cli, size_t skip, json_t **out, struct sti_err *err)
 {
-    return cli_registry_locate(cli, out, err);
+    return cli_registry_locate(cli, skip, out, err);
 }
 
 /* Open it with the login and the certificates that the command has for the cluster. */
@@ -82,7 +82,7 @@ static int own_open(struct own_registry *own, const char *ca_file, struct sti_er
     json_t *places;
 
     /* The module is loaded only if there is a registry. */
-    int rc = cli_registry_locate(own->cli, &places, err);
+    int rc = cli_registry_locate(own->cli, 0, &places, err);
     json_decref(places);
     if (rc != STI_OK) {
         return rc;

@@ -56,14 +56,42 @@ static void listener_add(json_t *urls, const json_t *listener, const char *serve
     servers_add(urls, listener, servers);
 }
 
-int cli_registry_locate(const struct cli *cli, json_t **out, struct sti_err *err)
+/* The rest of a list of servers after `count` of them. It may be empty. */
+static const char *servers_after(const char *servers, size_t count)
+{
+    const char *at = servers + strspn(servers, ", ");
+
+    for (; count > 0 && *at != '\0'; count--) {
+        at += strcspn(at, ",");
+        at += strspn(at, ", ");
+    }
+    return at;
+}
+
+/* Nodes on one machine have different ports, and each knows only its own. */
+static int listeners_ask(const struct cli *cli, size_t skip, json_t **out, struct sti_err *err)
 {
     Streamit__V1__ListPluginsRequest request = STREAMIT__V1__LIST_PLUGINS_REQUEST__INIT;
+    struct cli later = *cli;
+
+    request.only_http = true;
+    later.server = servers_after(cli->server, skip);
+    if (skip > 0 && later.server[0] != '\0' && cli_client_new(&later, &later.client) == CLI_OK) {
+        int rc = cli_try_call(&later, "ListPlugins", &request.base, STI_CALL_IDEMPOTENT, out, err);
+        sti_client_free(later.client);
+        if (rc == STI_OK) {
+            return rc;
+        }
+    }
+    return cli_try_call(cli, "ListPlugins", &request.base, STI_CALL_IDEMPOTENT, out, err);
+}
+
+int cli_registry_locate(const struct cli *cli, size_t skip, json_t **out, struct sti_err *err)
+{
     json_t *response;
 
     *out = NULL;
-    request.only_http = true;
-    int rc = cli_try_call(cli, "ListPlugins", &request.base, STI_CALL_IDEMPOTENT, &response, err);
+    int rc = listeners_ask(cli, skip, &response, err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -80,8 +108,8 @@ int cli_registry_locate(const struct cli *cli, json_t **out, struct sti_err *err
     }
 
     if (json_array_size(urls) > 0) {
-        *out = json_pack("{s:O,s:O}", "cluster_id", json_object_get(response, "cluster_id"), "urls",
-                         urls);
+        *out = json_pack("{s:O,s:O,s:b}", "cluster_id", json_object_get(response, "cluster_id"),
+                         "urls", urls, "has_more", *servers_after(cli->server, skip + 1) != '\0');
     }
     json_decref(urls);
     json_decref(response);

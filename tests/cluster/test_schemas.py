@@ -19,8 +19,8 @@ COMPACT_AT_ONCE = ["segment.bytes=16384", "min.cleanable.dirty.ratio=0.01", "del
 
 
 class Registry(ClusterCase):
-    def begin(self, options="", more=lambda host: ""):
-        cluster = self.cluster(sets=["broker.compaction_interval_ms=50"])
+    def begin(self, options="", more=lambda host: "", **how):
+        cluster = self.cluster(sets=["broker.compaction_interval_ms=50"], **how)
         for node in self.nodes:
             listener = f'host = "{node.host}"; port = 0;'
             plugins = instances(options, listener) + more(host=node.host)
@@ -114,6 +114,18 @@ class Registry(ClusterCase):
         self.assertEqual(self.cli(servers, "schema", "describe", "t-value", "--json").json["version"], 2)
         self.cli(servers, "produce", "t", data=b'{"a":2}')
         self.assertEqual(consumer.stdout.readline(), b'{"a":2}\n')
+
+    def test_the_command_line_leaves_the_registry_of_a_node_that_is_cut_off(self):
+        """That node answers every connection, but its registry holds each request for longer than the command waits."""
+        cluster = self.begin("timeout_ms = 600000;", proxied=True, patient=False)
+        self.cli(cluster.servers, "topic", "create", "t", "--replication", 3)
+        self.patiently(cluster[2], "POST", "/subjects/t-value/versions", {"schema": record(a="int")})
+
+        cluster.cut(1)
+        cluster[1].wait_log("contact_lost")
+        self.cli(cluster.servers, "produce", "t", data=b'{"a":1}')
+        self.assertEqual(self.cli(cluster.servers, "schema", "list", "--quiet").out, "t-value\n")
+        self.assertEqual(self.cli(cluster[2], "consume", "t", "--until-end").out, '{"a":1}\n')
 
     def test_a_schema_can_be_used_through_another_node_at_once(self):
         cluster = self.begin("timeout_ms = 60000;")

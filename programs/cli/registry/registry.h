@@ -24,8 +24,8 @@ struct registry_config {
     /* The rest is for the cluster's own registry. */
     const char *token, *certificate, *key; /* each may be NULL */
     /* Ask the cluster where its registry may be. This is repeated after a connection has failed.
-     * @param out  returned: {"cluster_id": ID, "urls": [URL, ...]} */
-    int (*locate)(void *arg, json_t **out, struct sti_err *err);
+     * The parameters are those of cli_registry_locate. */
+    int (*locate)(void *arg, size_t skip, json_t **out, struct sti_err *err);
     void *arg;
 };
 

@@ -3,6 +3,9 @@
  * Behind a port mapping, the port that a node names may belong to another program, or to another
  * cluster. So each candidate first gets a request without a password, and is used only if its
  * response has the id of the cluster. That prevents mistakes; only TLS prevents attacks.
+ *
+ * A node that is cut off from its cluster still accepts requests, and holds them. So while there is
+ * another node to ask, a read waits only for ATTEMPT_MS.
  */
 #include "rest.h"
 
@@ -12,7 +15,7 @@
 
 #include "lib/base/xalloc.h"
 
-enum { PROBE_MS = 5000, PROBE_BYTES_MAX = 65536, SEARCH_AGAIN_MS = 10000 };
+enum { ATTEMPT_MS = 2000, PROBE_MS = 5000, PROBE_BYTES_MAX = 65536, SEARCH_AGAIN_MS = 10000 };
 
 int64_t rest_now_ms(void)
 {
@@ -66,17 +69,34 @@ static int candidate_check(struct rest *rest, const char *url, const char *clust
     return STI_OK;
 }
 
+/* Return the URLs in the order in which they are tried. */
+static json_t *candidates_order(const struct rest *rest, const json_t *urls)
+{
+    json_t *first = json_array(), *last = json_array();
+
+    for (size_t i = 0; i < json_array_size(urls); i++) {
+        json_t *url = json_array_get(urls, i);
+        bool has_failed = json_object_get(rest->failed, json_string_value(url)) != NULL;
+        (void)json_array_append(has_failed ? last : first, url);
+    }
+
+    (void)json_array_extend(first, last);
+    json_decref(last);
+    return first;
+}
+
 /* Set found_url. The error is that of the right candidate, or else of the most likely one. */
 static int own_search(struct rest *rest, struct sti_err *err)
 {
     json_t *places;
-    int rc = rest->config->locate(rest->config->arg, &places, err);
+    int rc = rest->config->locate(rest->config->arg, json_object_size(rest->failed), &places, err);
     if (rc != STI_OK) {
         return rc;
     }
 
-    const json_t *urls = json_object_get(places, "urls");
+    json_t *urls = candidates_order(rest, json_object_get(places, "urls"));
     const char *cluster_id = json_string_value(json_object_get(places, "cluster_id"));
+    bool has_more = json_is_true(json_object_get(places, "has_more"));
     for (size_t i = 0; i < json_array_size(urls) && rest->found_url == NULL; i++) {
         const char *url = json_string_value(json_array_get(urls, i));
         struct sti_err why;
@@ -84,11 +104,13 @@ static int own_search(struct rest *rest, struct sti_err *err)
         rc = candidate_check(rest, url, cluster_id, &why);
         if (rc == STI_OK) {
             rest->found_url = xstrdup(url);
+            rest->has_others = has_more && json_object_get(rest->failed, url) == NULL;
         } else if (i == 0 || rc == STI_E_UNAUTHENTICATED) {
             *err = why;
         }
     }
 
+    json_decref(urls);
     json_decref(places);
     return rest->found_url != NULL ? STI_OK : err->code;
 }
@@ -159,12 +181,12 @@ static int code_of(long status)
 }
 
 /* @param status  out: of HTTP; 0 without a response */
-static int attempt(struct rest *rest, struct rest_request *request, json_t **out, long *status,
-                   struct sti_err *err)
+static int attempt(struct rest *rest, struct rest_request *request, int64_t limit_ms, json_t **out,
+                   long *status, struct sti_err *err)
 {
     const struct registry_config *config = rest->config;
     const struct registry_call *call = &request->call;
-    int64_t left_ms = request->deadline_ms - rest_now_ms();
+    int64_t left_ms = MIN(request->deadline_ms - rest_now_ms(), limit_ms);
 
     *status = 0;
     if (left_ms <= 0) {
@@ -214,24 +236,29 @@ int rest_send(struct rest *rest, struct rest_request *request, json_t **out, str
 
     *out = NULL;
     if (rest->config->url != NULL) {
-        return attempt(rest, request, out, &status, err);
+        return attempt(rest, request, INT64_MAX, out, &status, err);
     }
 
-    /* If the node has gone, another one takes its place. Only a read is repeated, and only once. */
-    for (bool is_last = !only_reads(&request->call);; is_last = true) {
+    /* If the node has gone, another one takes its place. Only a read is repeated: after each short
+     * attempt, and once after a full one. */
+    bool is_read = only_reads(&request->call);
+    for (int full_attempts = is_read ? 2 : 1;;) {
         int rc = own_find(rest, err);
         if (rc != STI_OK) {
             return rc;
         }
 
-        rc = attempt(rest, request, out, &status, err);
+        bool is_short = is_read && rest->has_others;
+        rc = attempt(rest, request, is_short ? ATTEMPT_MS : INT64_MAX, out, &status, err);
         if (status != 0 && status != 503) {
             return rc;
         }
 
+        (void)json_object_set_new_nocheck(rest->failed, rest->found_url, json_true());
         free(rest->found_url);
         rest->found_url = NULL;
-        if (is_last || rest_now_ms() >= request->deadline_ms) {
+        full_attempts -= !is_short;
+        if (full_attempts == 0 || rest_now_ms() >= request->deadline_ms) {
             return rc;
         }
         json_decref(*out);
@@ -242,11 +269,17 @@ int rest_send(struct rest *rest, struct rest_request *request, json_t **out, str
 int rest_init(struct rest *rest, const struct registry_config *config, struct sti_err *err)
 {
     *rest = (struct rest){.config = config};
-    return https_worker_init(&rest->https, err);
+
+    int rc = https_worker_init(&rest->https, err);
+    if (rc == STI_OK) {
+        rest->failed = xcheck(json_object());
+    }
+    return rc;
 }
 
 void rest_fini(struct rest *rest)
 {
     https_worker_fini(&rest->https);
+    json_decref(rest->failed);
     free(rest->found_url);
 }

@@ -10,6 +10,8 @@ struct rest {
     const struct registry_config *config; /* borrowed */
     struct https_worker https;
     char *found_url; /* of the cluster's own registry; NULL: it must be located */
+    json_t *failed;  /* an object whose keys are the URLs that have failed; they are tried last */
+    bool has_others; /* if found_url fails, another node can be asked */
     struct sti_err search_failure;
     int64_t search_at_ms; /* until then, that failure is repeated */
 };
