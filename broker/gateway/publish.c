@@ -21,10 +21,11 @@
 enum {
     WINDOW_RECORDS = 1024, /* a client with this many records or bytes must wait */
     WINDOW_BYTES = 1 << 20,
+    BATCH_BYTES = 256 << 10, /* a batch of this size gets no further record */
     /* An unordered client carries whole requests. Their records should share one sync, and those of
      * a stuck partition must leave room for others. */
     UNORDERED_WINDOWS = 16,
-    BATCH_BYTES = 256 << 10, /* a batch of this size gets no further record */
+    UNORDERED_BATCH_BYTES = 1 << 20,
     ROUND_BATCHES = 64,
     POOL_RETRY_US = 50000
 };
@@ -119,7 +120,7 @@ int gateway_publish(struct sti_gateway_client *client, const struct sti_gateway_
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory for a record of %zu bytes", len);
     }
     *record = (struct record){
-        .tag = tag, .accepted_us = now_us, .cost = cost, .batch_max = WINDOW_RECORDS, .offset = -1};
+        .tag = tag, .accepted_us = now_us, .cost = cost, .batch_max = UINT32_MAX, .offset = -1};
     record->message = message_copy(record->headers, message);
     record->is_conditional = has_condition(&record->message);
     if (message->timestamp_ms == 0) {
@@ -481,13 +482,14 @@ static struct batch *batch_of(struct sti_gateway_client *client, struct round *r
 static void batch_add(struct batch *batch, struct record *record)
 {
     const struct sti_gateway_message *m = &record->message;
+    size_t len_max = batch->client->is_unordered ? UNORDERED_BATCH_BYTES : BATCH_BYTES;
     struct sti_err err;
 
     /* Once a record is left out, so are all later ones. */
     if (batch->first != NULL && !batch->is_full) {
         batch->is_full = record->is_conditional || batch->first->is_conditional ||
                          sti_batch_builder_count(batch->builder) >= batch->first->batch_max ||
-                         sti_batch_builder_len(batch->builder) >= BATCH_BYTES;
+                         sti_batch_builder_len(batch->builder) >= len_max;
     }
     if (batch->is_full) {
         put_behind(batch, record);

@@ -1296,6 +1296,22 @@ static void test_the_records_of_a_stuck_partition_leave_room_for_others(void **s
     assert_int_equal(b->stored, 10001 + more);
 }
 
+static void test_a_megabyte_of_an_unordered_client_needs_one_append(void **state)
+{
+    struct fixture *fix = *state;
+
+    unordered_open(fix, b);
+    fix->fs->hold_appends = true;
+    for (int i = 0; i < 3000; i++) {
+        PUBLISH(b, 0, "t", 0, NULL, 330);
+    }
+    assert_events(b, 1, "");
+
+    fake_storage_release_append(fix->fs, "t", 0);
+    virtual_host_run(vh, 1000);
+    assert_int_equal(b->stored, 3000);
+}
+
 static void test_an_unordered_client_keeps_its_order_while_the_node_starts(void **state)
 {
     unordered_open(*state, b);
@@ -1817,6 +1833,7 @@ int main(void)
         BOTH(test_a_stuck_partition_delays_no_other_of_an_unordered_client),
         BOTH(test_an_unordered_client_has_one_batch_for_each_partition),
         BOTH(test_the_records_of_a_stuck_partition_leave_room_for_others),
+        BOTH(test_a_megabyte_of_an_unordered_client_needs_one_append),
         BOTH(test_an_unordered_client_keeps_its_order_while_the_node_starts),
         BOTH(test_a_conditional_record_is_alone_and_its_conflict_is_named),
         HERE(test_records_are_spread_unless_they_have_a_key),
