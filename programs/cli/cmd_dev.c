@@ -488,7 +488,8 @@ static const struct cli_option dev_options[] = {
     {"registry-port", "P", OPT_REGISTRY_PORT,
      "port of the first node's schema registry; 0: any free port (default 8081)"},
     {"data-dir", "DIR", OPT_DATA_DIR,
-     "keep data and logs in DIR for the next start (default: a temporary folder)"},
+     "keep data and logs in DIR for the next start (default: a temporary folder, with "
+     "flush.policy=onroll)"},
     {"user", "NAME:PASSWORD", OPT_USER,
      "require a login, and create this user; repeatable. The first is a superuser, and the others "
      "need `streamit acl add`. Other users of this machine can see the password"},
