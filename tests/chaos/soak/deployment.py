@@ -149,8 +149,8 @@ class Deployment:
         """Run a command that must succeed. Returns its output."""
         command = [harness.CLI, *self.login(user), "--server", server or self.cluster.servers, *map(str, words)]
         while True:
-            self.listens.wait(harness.WAIT_S)
             cuts = self.power_cuts
+            self.listens.wait(harness.WAIT_S)
             result = subprocess.run(command, input=data, capture_output=True, text=True, timeout=harness.WAIT_S)
 
             # A command does not wait if every server refuses its first connection.
