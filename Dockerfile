@@ -15,13 +15,15 @@ COPY tools/install-deps.sh tools/packages.txt tools/
 RUN tools/install-deps.sh build
 COPY . .
 RUN cmake -S . -B build -G Ninja && ninja -C build programs \
- && DESTDIR=/image cmake --install build --prefix /usr --strip
+ && DESTDIR=/image cmake --install build --prefix /usr --strip \
+ && rm -r /image/usr/lib/*.a /image/usr/lib/cmake /image/usr/lib/pkgconfig
 
 FROM debian:trixie-slim
 COPY tools/install-deps.sh tools/packages.txt /tmp/
-# gRPC's package brings 9 MB that no program loads: a second build without TLS, and the code generator.
+# The packages bring 10 MB that no program loads: gRPC without TLS, its code generator, and Brotli's encoder.
 RUN /tmp/install-deps.sh image \
  && rm -f /usr/lib/*/libgrpc_unsecure.so.* /usr/lib/*/libgrpc_plugin_support.so.* /usr/lib/*/libprotoc.so.* \
+    /usr/lib/*/libbrotlienc.so.* \
  && rm -rf /tmp/* /var/lib/apt/lists/* /var/cache/apt/* /var/cache/debconf/*-old /var/log/* \
  && groupadd --gid 10001 streamit \
  && useradd --uid 10001 --gid streamit --no-create-home --home-dir /var/lib/streamit --shell /usr/sbin/nologin streamit \

@@ -152,7 +152,7 @@ class Image(harness.TestCase):
         container = self.buildah("from", "--pull=never", IMAGE)
 
         # Also those of plugins that the configurations of the image do not load.
-        script = "ldd /usr/bin/streamit* $(find /usr/lib -path '*streamit*' -name '*.so')"
+        script = "ldd /usr/bin/streamit* /usr/bin/curl /usr/bin/jq $(find /usr/lib -path '*streamit*' -name '*.so')"
         self.assertNotIn("not found", self.buildah("run", container, "--", "sh", "-c", script))
 
         # An older librdkafka cannot log in to Kafka 4 with SCRAM.
