@@ -44,7 +44,7 @@ LAG_REFRESH_S = 5
 SETTINGS = (
     f"A row is NODESxPARTITIONS. franz-go sends {RATE:,} records/s (or the rate after @) of {SIZE} B with random keys, from four producers "
     "with acks=all and a linger of 1 ms, to a group of four consumers. Every node has a replica of each partition. "
-    "`commit` is flush.policy=commit, and flush.messages=1 for Kafka. Latency runs from the scheduled send to the consumer."
+    "With `commit`, Kafka syncs too: it has flush.messages=1. Latency runs from the scheduled send to the consumer."
 )
 SYSTEMS = {"streamit": "StreamIt", "other": "the other build", "kafka": "Kafka"}
 METRICS = {
@@ -63,7 +63,7 @@ EVENTS = {
     "syscalls:sys_enter_openat": "opens",
     **{f"syscalls:sys_enter_{name}": "reads" for name in ("pread64", "preadv", "preadv2", "sendfile64")},
 }
-ROW_RATIOS = (("1x1000", "1x100"), ("3x1000", "3x100"), ("1x100-commit", "1x100"), ("3x100-commit", "3x100"))
+ROW_RATIOS = (("1x1000", "1x100"), ("3x1000", "3x100"))
 BEGIN, END = "<!-- written by bench/applications.py -->", "<!-- end of applications.py -->"
 Row = collections.namedtuple("Row", "name nodes partitions commit rate")
 

@@ -1,4 +1,4 @@
-"""The most that StreamIt and Kafka can take, with and without a sync for each write: `run.py --rows capacity`.
+"""The most that StreamIt and Kafka can take: `run.py --rows capacity`. In the synced loads, Kafka syncs too.
 
 With a real client on the same cores, the client is the limit. loads/replay.c instead sends both systems the same
 encoded requests again and again, so that it needs only a small part of a core. It checks each response, and reads all
@@ -114,7 +114,7 @@ SETTINGS = {
     SMALL: f"loads/replay.c for {SECONDS} s, acks=all, no idempotence. Each of 24 connections has 5 requests in flight, "
     f"with a batch for each of its {REQUEST_BATCHES} partitions. A batch has one record",
     LARGE: "the same with 64 records of 1 KB in a batch; it ends when the nodes have 2 GB",
-    SYNCED: "as replay-small, with flush.policy=commit; Kafka has flush.messages=1",
+    SYNCED: "as replay-small, but Kafka has flush.messages=1",
     SINGLE: "the same with one partition, and one request in flight",
 }
 FIGURES = {

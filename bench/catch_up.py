@@ -153,7 +153,7 @@ def main():
     args = parser.parse_args()
 
     with multiprocessing.Pool(1) as pool, tempfile.TemporaryDirectory(dir=args.dir) as folder:
-        node = harness.Node(folder, sets=measure.ONROLL)
+        node = harness.Node(folder)
         node.start()
         try:
             compare(node, pool, args.mb_per_s * 10**6)

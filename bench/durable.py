@@ -2,7 +2,6 @@
 
     wire    StreamIt with flush.policy=commit, its default     other          the same with the build of --beside
     slow    the same, and each sync takes 2 ms longer          other_slow
-    onroll  StreamIt with flush.policy=onroll                  other_onroll
     kafka   Kafka with its defaults. It waits for no sync, so its figure counts for both disks.
 
 Each load of StreamIt gets a new node, so that no background sync of an earlier load disturbs it. Kafka keeps running,
@@ -27,9 +26,10 @@ from loads import Bench, Load
 from measure import MIB, Skipped
 from table import Group, Limit, Row
 
-OURS = ("wire", "slow", "onroll")
-PLAYERS = (*OURS, "kafka", "other", "other_slow", "other_onroll")
-USUAL = (*OURS, "other_onroll", "kafka")
+OURS = ("wire", "slow")
+OTHERS = ("other", "other_slow")
+USUAL = (*OURS, "kafka")
+PLAYERS = (*USUAL, *OTHERS)
 ROUNDS, WARM_UP_S, KAFKA_WARM_UP_S = 3, 1, 2
 SYNCS = 200  # that are timed to find out what one sync takes
 SETTLE_S, IDLE_S = 45, 15  # a node closes its idle files and empties its journal after 30 s
@@ -66,13 +66,7 @@ IDLE = capacity.Replay("idle", "idle node")
 
 def disk(player: str) -> list[str]:
     """What stands before a command, so that it has the disk of this player."""
-    if not player.endswith("slow"):
-        return []
-
-    library = measure.program("libslow_disk.so")
-    if not os.path.exists(library):  # the loader would only warn
-        raise measure.Failure(f"{library} is missing: build the target bench_tools")
-    return ["env", f"LD_PRELOAD={library}"]
+    return list(measure.slow_disk()) if player.endswith("slow") else []
 
 
 @contextlib.contextmanager
@@ -82,7 +76,7 @@ def running(bench: Bench, player: str) -> Iterator[Servers]:
         return
 
     # The policy is always named, because the other build may have another default.
-    sets = [f"broker.flush_policy={'onroll' if player.endswith('onroll') else 'commit'}"]
+    sets = ["broker.flush_policy=commit"]
     daemon = os.path.abspath(os.path.join(bench.plan.beside, "bin", "streamitd")) if player not in OURS else None
     servers = peers.StreamIt(tempfile.mkdtemp(dir=bench.folder), 1, sets, daemon=daemon, prefix=disk(player))
     with contextlib.closing(servers):
@@ -132,7 +126,7 @@ def time_one_sync(bench: Bench, player: str) -> None:
 
 
 def paced(load: Paced, bench: Bench) -> None:
-    players = (*USUAL, "other", "other_slow") if load.latency else USUAL
+    players = PLAYERS if load.latency else USUAL
     if shutil.which("go") is None:
         bench.skipped.update(dict.fromkeys(players, "the client needs Go"))
         raise Skipped("the client needs Go")
@@ -210,15 +204,13 @@ def large_batches(bench: Bench) -> None:
 
     def play(player: str) -> None:
         replay(bench, player, LARGE)
-        if player.endswith("onroll"):
-            return
 
         # A node can share a sync among the batches that are in flight, so one bare program does that too.
         for name, shared in ("each_mb", 1), ("shared_mb", LARGE.in_flight):
             bench.prepare(batches * batch_bytes)
             bench.put(player, **{name: bare_syncs(bench, player, batches // shared, shared * batch_bytes)["mb_per_s"]})
 
-    in_turns(bench, (*OURS, "other_onroll"), play)
+    in_turns(bench, OURS, play)
 
 
 def transaction(bench: Bench) -> None:
@@ -228,7 +220,7 @@ def transaction(bench: Bench) -> None:
             time_one_sync(bench, player)
             transactions.run(bench, player, servers, "loop", topic, transactions.ID, int(bench.plan.seconds * 500))
 
-    in_turns(bench, (*OURS, "other", "other_slow", "other_onroll"), play)
+    in_turns(bench, (*OURS, *OTHERS), play)
 
 
 def idle(bench: Bench) -> None:
@@ -240,7 +232,7 @@ def idle(bench: Bench) -> None:
 
     with contextlib.ExitStack() as stack:
         pids = {}
-        for player in chosen(bench, ("wire", "other_onroll")):
+        for player in chosen(bench, ("wire", "other")):
             servers = stack.enter_context(running(bench, player))
             pids[player] = servers.pids()[1]
             bench.put(player, empty_mb=measure.memory_mb(pids[player], "VmRSS"))
@@ -258,7 +250,7 @@ def idle(bench: Bench) -> None:
 
 # ---- the rows
 
-BESIDE = {"wire": "other", "slow": "other_slow", "onroll": "other_onroll"}
+BESIDE = {"wire": "other", "slow": "other_slow"}
 OTHER_BUILD = "the other build"
 
 
@@ -277,12 +269,8 @@ def both_disks(title: str, unit: str, metric: str, limits: Callable[[str], tuple
     )
 
 
-def onroll(unit: str, metric: str) -> Row:
-    return Row("onroll", unit, f"onroll.{metric}", (other("onroll", metric),))
-
-
 def beside_kafka(title: str, unit: str, metric: str) -> tuple[Row, ...]:
-    return (*both_disks(title, unit, metric, lambda _: (kafka(metric),)), onroll(unit, metric))
+    return both_disks(title, unit, metric, lambda _: (kafka(metric),))
 
 
 def in_syncs(title: str, metric: str) -> tuple[Row, ...]:
@@ -329,26 +317,26 @@ GROUPS = (
         large_batches,
         ROUNDS,
         f"loads/replay.c, 1 partition, {LARGE.in_flight} requests in flight",
-        (*both_disks("replayed batches of 1 MB", "MB/s", "mb", bare_limits), onroll("MB/s", "mb")),
+        both_disks("replayed batches of 1 MB", "MB/s", "mb", bare_limits),
     ),
     Group(
         "durable-tx",
         transaction,
         ROUNDS,
         "as tx-loop",
-        (*in_syncs("a transaction: p50", "p50_ms"), onroll("ms", "p50_ms")),
+        in_syncs("a transaction: p50", "p50_ms"),
     ),
     Group(
         "durable-idle",
         idle,
         1,
-        f"VmRSS; {SETTLE_S} s after a load on {IDLE.partitions} partitions. The other build has onroll",
+        f"VmRSS; {SETTLE_S} s after a load on {IDLE.partitions} partitions",
         (
-            Row("empty node: memory", "MB", "wire.empty_mb", (other("onroll", "empty_mb"),)),
-            Row("idle node: memory", "MB", "wire.used_mb", (other("onroll", "used_mb"),)),
+            Row("empty node: memory", "MB", "wire.empty_mb", (other("wire", "empty_mb"),)),
+            Row("idle node: memory", "MB", "wire.used_mb", (other("wire", "used_mb"),)),
             # Two rows, because zero has no ratio.
             Row(f"idle node: writes in {IDLE_S} s", "KB", "wire.written_kb"),
-            Row(OTHER_BUILD, "KB", "other_onroll.written_kb"),
+            Row(OTHER_BUILD, "KB", "other.written_kb"),
         ),
     ),
 )

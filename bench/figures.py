@@ -12,12 +12,13 @@ import time
 
 import measure
 import peers
-from loads import SEGMENT, Load
+from loads import OURS, SEGMENT, Load
 from measure import MIB, Failure, Skipped, harness, raw
 from table import Group, Limit, Row
 
 LOGS = ("native", "wire", "kafka")
-EVERYBODY = (*LOGS, "nats", "redis")
+WRITERS = (*OURS, "kafka")
+EVERYBODY = (*WRITERS, "nats", "redis")
 FOLLOWED_RATE, PROBE_RATE = 1000, 500  # records per second
 SETTLE_S = 0.3  # from the start of a server until its memory is read
 
@@ -41,14 +42,15 @@ def start(bench):
                 bench.put(player, ready_ms=kafka.ready_s * 1e3, resident_mb=kafka.resident_mb)
             return
         with bench.watch(player):
-            if player == "native":
+            if player in OURS:
                 node, begin = bench.node(), time.monotonic()
+                node.prefix = measure.slow_disk() if player == "native_slow" else []
                 idle(player, node.start().process.pid, time.monotonic() - begin)
             else:
                 with peers.SERVERS[player](bench.folder) as server:
                     idle(player, server.pid, server.ready_s)
 
-    bench.in_turns(("native", "nats", "redis", "kafka"), play)
+    bench.in_turns(("native", "native_slow", "nats", "redis", "kafka"), play)
 
 
 def produce(bench):
@@ -192,7 +194,7 @@ def commit(bench):
 
     def play(player):
         if player == "native":
-            bench.produce(player, load, {"flush.policy": "commit"})
+            bench.produce(player, load)
             return
         os.sync()
         with bench.watch(player):
@@ -285,13 +287,13 @@ def followed(bench):
 
 def three_paced(acks):
     return lambda bench: bench.in_turns(
-        LOGS, lambda player: bench.produce(player, paced(bench, nodes=3, partitions=6, acks=acks))
+        WRITERS, lambda player: bench.produce(player, paced(bench, nodes=3, partitions=6, acks=acks))
     )
 
 
 def three_produce(bench):
     load = Load(bench.plan.replicated, nodes=3, partitions=6, acks="quorum")
-    bench.in_turns((*LOGS, "java"), lambda player: bench.produce(player, load))
+    bench.in_turns((*WRITERS, "java"), lambda player: bench.produce(player, load))
     bench.produce_bare("bare_log", load)
 
 
@@ -310,11 +312,10 @@ def failover(bench):
             if player != "kafka":
                 servers.start(leader)
                 servers.partitions(topic, leader)
-        bench.put(
-            player, wait_ms=results[0]["latency_ms"]["max"] if player == "native" else results[0]["ack_us"]["max"] / 1e3
-        )
+        (result,) = results
+        bench.put(player, wait_ms=result["ack_us"]["max"] / 1e3 if "ack_us" in result else result["latency_ms"]["max"])
 
-    bench.in_turns(LOGS if bench.number == 0 else ("native", "wire"), play)
+    bench.in_turns(WRITERS if bench.number == 0 else OURS, play)
     if bench.number == 0:
         bench.stop_servers()  # Kafka lacks a node now
 
@@ -341,13 +342,20 @@ def both(title, unit, metric, *limits):
     )
 
 
+def on_slow_disk(title, unit, metric):
+    return tuple(
+        Row(f"{title}; {client}, slow disk", unit, f"{player}_slow.{metric}", (peer("kafka", metric),))
+        for player, client in (("native", "libstreamit"), ("wire", "same client"))
+    )
+
+
 def fastest():
     return best("Kafka's fastest client", ("kafka", "java"), "mb")
 
 
 def tail(metric, title):
     return both(
-        f"20,000 records/s, onroll: {title}",
+        f"20,000 records/s: {title}",
         "ms",
         metric,
         best("the best peer", ("kafka", "nats", "redis"), metric),
@@ -393,7 +401,7 @@ GROUPS = (
         "produce",
         produce,
         3,
-        "500,000 records of 1 KB (NATS, Redis: 50,000), 1 partition, acks=leader, unlimited rate. The bare client "
+        "500,000 records of 1 KB (NATS, Redis: 50,000), 1 partition, acks=all, unlimited rate. The bare client "
         "and node are baselines/replicas.c. Bare writes fill files of 128 MiB, and a second thread syncs each full file",
         (
             *both(
@@ -407,6 +415,7 @@ GROUPS = (
                 Limit("bare client and node", "bare_log.mb"),
                 Limit("bare writes", "bare.mb"),
             ),
+            *on_slow_disk("produce 1 KB", "MB/s", "mb"),
             *both("produce 1 KB: CPU of the node", "s/GB", "cpu_per_gb", peer("kafka", "cpu_per_gb")),
         ),
     ),
@@ -438,12 +447,11 @@ GROUPS = (
     Group(
         "latency",
         latency,
-        11,
-        "20,000 records/s of 1 KB for 1.5 s after 0.3 s of warm-up, acks=leader; open loop, from the scheduled time to the ack",
+        7,
+        "20,000 records/s of 1 KB for 1.5 s after 0.3 s of warm-up, acks=all; open loop, from the scheduled time to the ack",
         (
-            *both(
-                "20,000 records/s, onroll: p50", "ms", "p50", best("the best peer", ("kafka", "nats", "redis"), "p50")
-            ),
+            *both("20,000 records/s: p50", "ms", "p50", best("the best peer", ("kafka", "nats", "redis"), "p50")),
+            *on_slow_disk("20,000 records/s: p50", "ms", "p50"),
             *tail("p99", "p99"),
             *tail("p999", "p99.9"),
         ),
@@ -452,7 +460,7 @@ GROUPS = (
         "commit",
         commit,
         3,
-        "the same with flush.policy=commit. The bare file is baselines/paced.c. The bare client and node are `raw_ack grpc thread app`",
+        "the same, beside bare programs that sync. The bare file is baselines/paced.c. The bare client and node are `raw_ack grpc thread app`",
         (
             Row(
                 "20,000 records/s, commit: p50",
@@ -488,7 +496,7 @@ GROUPS = (
         "one-at-a-time",
         one_at_a_time,
         5,
-        "2,000 records of 1 KB, each after the ack of the one before, acks=leader. The bare clients are baselines/produce.c",
+        "1,000 records of 1 KB, each after the ack of the one before, acks=all. The bare clients are baselines/produce.c",
         (
             *both(
                 "one record at a time: p50",
@@ -538,6 +546,7 @@ GROUPS = (
                 peer("java", "mb"),
                 Limit("bare client and nodes", "bare_log.mb"),
             ),
+            *on_slow_disk("three nodes: produce 1 KB", "MB/s", "mb"),
             *both("three nodes: CPU of all nodes", "s/GB", "cpu_per_gb", peer("kafka", "cpu_per_gb")),
         ),
     ),

@@ -39,7 +39,7 @@ PARTS = "batches", "single", "exec", "memory"
 class Bench:
     def __init__(self, folder: str, figures: report.Report, url: str) -> None:
         self.folder, self.figures, self.url = folder, figures, url
-        self.node = harness.Node(folder, sets=measure.ONROLL, config=harness.with_plugins(folder, "")).start()
+        self.node = harness.Node(folder, config=harness.with_plugins(folder, "")).start()
         self.groups = (f"round{number}" for number in itertools.count())
         self.records = 0
 

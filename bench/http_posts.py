@@ -27,13 +27,15 @@ import report
 READS, CONNECTIONS, ROUNDS = 1000, 50, 3
 MANY, MANY_POSTS, MANY_ROUNDS = 1000, 100, 7
 SETTINGS = f"wrk posts single records of 100 B. The bare server is baselines/http.c. Medians of {ROUNDS} rounds."
+SLOW = "StreamIt, slow disk"
 WRK_SCRIPT = 'wrk.method = "POST"; wrk.body = string.rep("x", 100); wrk.headers["Content-Type"] = "text/plain"'
 
 
-def start_streamit(stack, folder, name="node", build=harness.BUILD):
+def start_streamit(stack, folder, name="node", build=harness.BUILD, prefix=()):
     config = harness.with_plugins(folder, http_records.instances() + registry_case.instances())
-    node = harness.Node(folder, name, sets=measure.ONROLL, config=config)
+    node = harness.Node(folder, name, config=config)
     node.daemon = os.path.abspath(os.path.join(build, "bin", "streamitd"))
+    node.prefix = prefix
     stack.callback(node.start().kill)
     for topic in "idle", "bench":
         measure.run([harness.CLI, "--server", node.server, "topic", "create", topic, "--partitions", 1])
@@ -95,8 +97,9 @@ def posts(figures, servers, client, script, seconds):
         figures.add(name, rate, "requests/s")
         figures.add("its CPU per request", cpu_us, "us")
 
-    ratios = [each.pop("StreamIt")[0] / max(each.values())[0] for each in rounds]
-    figures.add("ratio of the rates", statistics.median(ratios))
+    for name in "StreamIt", SLOW:
+        ratios = [each[name][0] / max(each[bare][0] for bare in each if bare.startswith("bare")) for each in rounds]
+        figures.add(f"{name} / bare", statistics.median(ratios))
 
 
 def many_cpu_us(node: harness.Node, body: str) -> float:
@@ -159,7 +162,8 @@ def main():
         with open(script, "w", encoding="utf-8") as file:
             file.write(WRK_SCRIPT)
 
-        servers = {"StreamIt": (node.process.pid, http_records.address(node))}
+        nodes = {"StreamIt": node, SLOW: start_streamit(stack, folder, "slow", prefix=measure.slow_disk())}
+        servers = {name: (each.process.pid, http_records.address(each)) for name, each in nodes.items()}
         servers |= {f"bare, threads: {count}": start_bare(stack, count) for count in {1, os.cpu_count()}}
         with figures.part("posts", f"{CONNECTIONS} connections post for {options.seconds} s"):
             posts(figures, servers, client, script, options.seconds)

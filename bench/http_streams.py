@@ -45,7 +45,7 @@ def streamit(parent: str, seconds: int) -> dict[str, float]:
     """Each round has a new node, because one that has had streams keeps some of their memory."""
     folder = tempfile.mkdtemp(dir=parent)
     config = harness.with_plugins(folder, http_records.instances())
-    node = harness.Node(folder, sets=measure.ONROLL, config=config).start()
+    node = harness.Node(folder, config=config).start()
     try:
         measure.run([harness.CLI, "--server", node.server, "topic", "create", "orders", "--partitions", PARTITIONS])
 

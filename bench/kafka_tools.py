@@ -21,7 +21,7 @@ import peers
 from measure import Skipped
 from table import Group, Limit, Row
 
-PLAYERS = ("wire", "kafka")
+PLAYERS = ("wire", "wire_slow", "kafka")
 TOPIC, PARTITIONS, ROUNDS = "orders", 6, 5
 RECORDS_FILE, CONFIG_FILE = "orders.json", "lz4.properties"
 RECORD_BYTES = 400  # about the mean of order()
@@ -110,12 +110,12 @@ def warm_up(bench, servers):
 
 def one_round(command, bench):
     try:
-        systems = {"kafka": bench.kafka(warm=False), "wire": bench.streamit()}
+        systems = {"kafka": bench.kafka(warm=False), "wire": bench.streamit(), "wire_slow": bench.servers("wire_slow")}
     except Skipped as why:
         bench.skipped.update(dict.fromkeys(PLAYERS, str(why)))
         raise
 
-    # Both come before the first measurement, because Kafka's long warm-up also warms the tools.
+    # All come before the first measurement, because Kafka's long warm-up also warms the tools.
     for servers in systems.values():
         warm_up(bench, servers)
 

@@ -5,6 +5,9 @@ group.
 
     native   StreamIt, libstreamit        kafka   Kafka, librdkafka       nats    NATS JetStream, loads/redis_nats.c
     wire     StreamIt, librdkafka         java    Kafka, its Java client  redis   Redis streams, loads/redis_nats.c
+
+native_slow and wire_slow have a disk on which each sync takes 2 ms longer. The peers wait for no sync, so their figures
+count for both disks.
 """
 
 import contextlib
@@ -28,6 +31,7 @@ SEGMENT = 128 * MIB  # the default of segment.bytes
 RECORD = ("perf", "record", "-q", "-e", "cpu-clock", "-F", "997", "-g", "-o")
 PEER_WINDOW = 4096  # records of NATS or Redis that wait for their ack
 OPEN_LOOP = 1 << 20  # the same when only the schedule counts
+OURS = ("native", "wire", "native_slow", "wire_slow")
 QUANTILES = {"p50": 0.5, "p95": 0.95, "p99": 0.99, "p999": 0.999}
 
 
@@ -47,7 +51,7 @@ class Plan:
         self.rate = 1_000 if quick else 20_000
         self.paced_s = 0.2 if quick else 1.5
         self.warm_ms = 100 if quick else 300
-        self.one = 50 if quick else 2000
+        self.one = 50 if quick else 1000
         self.transactions_ms = 100 if quick else 1000
         self.idle_s = 0.1 if quick else 2
         self.followed = 30 if quick else 3000
@@ -70,7 +74,7 @@ class Load:
     one: bool = False  # one record at a time
     nodes: int = 1
     partitions: int = 1
-    acks: str = "leader"
+    acks: str = "quorum"
 
 
 class Bench:
@@ -108,7 +112,7 @@ class Bench:
 
     def node(self, sets=(), kept=False):
         """A node of its own, not started yet. It is removed at the end of the round, or of the group."""
-        node = harness.Node(self.folder, f"node{next(self._names)}", sets=[*measure.ONROLL, *sets])
+        node = harness.Node(self.folder, f"node{next(self._names)}", sets=sets)
         stack = self._group if kept else self._round
         stack.callback(shutil.rmtree, node.data_dir, ignore_errors=True)
         stack.callback(lambda: node.process and node.kill())
@@ -171,7 +175,9 @@ class Bench:
         return peers.Java(self.folder)
 
     def servers(self, player, nodes=1):
-        return self.streamit(nodes) if player in ("native", "wire") else self.kafka(nodes)
+        if player not in OURS:
+            return self.kafka(nodes)
+        return self._system(peers.SlowStreamIt if player.endswith("_slow") else peers.StreamIt, nodes)
 
     # ---- values
 
@@ -191,7 +197,7 @@ class Bench:
             seen["compiler_cores"] = max(0, kafka.compiler_s() - before) / (time.monotonic() - begin)
         self.put(player, **seen)
 
-    def in_turns(self, players, play, ours=("native", "wire")):
+    def in_turns(self, players, play, ours=OURS):
         """Call play(player) for each. The order is reversed in every other round. A peer that is missing or fails is
         skipped."""
         for player in players[::-1] if self.number % 2 else players:
@@ -252,7 +258,7 @@ class Bench:
 
     def command(self, player, servers, topic, load, kind=None):
         """The command line of a producer for Kafka or StreamIt."""
-        if player != "native":
+        if not player.startswith("native"):
             how = ["one"] if load.one else [load.rate, self.plan.warm_ms] if load.rate else []
             return [
                 measure.program("raw_kafka"),
@@ -293,16 +299,16 @@ class Bench:
             *how,
         ]
 
-    def place(self, player, load, config=None):
+    def place(self, player, load):
         """A context that gives a new topic, or the port of a new server of NATS or Redis."""
         if player in peers.SERVERS:
             return peers.SERVERS[player](self.folder)
-        return self.servers(player, load.nodes).topic(f"t{next(self._names)}", load.partitions, config)
+        return self.servers(player, load.nodes).topic(f"t{next(self._names)}", load.partitions)
 
-    def produce(self, player, load, config=None):
+    def produce(self, player, load):
         """Measure one load. At a limited rate, all rounds use the same topic, so that segments fill up."""
         with contextlib.ExitStack() as stack:
-            make = functools.partial(self.place, player, load, config)
+            make = functools.partial(self.place, player, load)
             place = self.keep(player, make) if load.rate or load.one else stack.enter_context(make())
             if player in peers.SERVERS:
                 result = self._produce_raw(player, place.port, load)

@@ -28,12 +28,10 @@ CORES = os.cpu_count()
 PRIORITY = -15
 PF_KTHREAD = 0x200000  # in the flags of /proc/PID/stat
 RUN_S = 90  # of any one process
-# For nodes that stand beside peers and bare programs which sync nothing. durable.py measures the default, `commit`.
-ONROLL = ("broker.flush_policy=onroll",)
 RESULTS_HEAD = """# Results of the benchmarks
 
 docs/PERFORMANCE.md is the short version, and bench/README.md describes the columns. 1 KB is 1,024 bytes; 1 MB/s is a
-million bytes per second. The figures have `flush.policy=onroll` unless they name another one.
+million bytes per second. StreamIt has its defaults, so it syncs a record before it acknowledges it.
 """
 
 
@@ -149,6 +147,14 @@ def program(name):
 def raw(name, *args):
     """One of the limit programs."""
     return run_json([program(name), *args])
+
+
+def slow_disk():
+    """What stands before a command, so that each of its syncs takes 2 ms longer."""
+    library = program("libslow_disk.so")
+    if not os.path.exists(library):  # the loader would only warn
+        raise Failure(f"{library} is missing: build the target bench_tools")
+    return ["env", f"LD_PRELOAD={library}"]
 
 
 def free_port():

@@ -5,8 +5,8 @@
 
 It measures the memory of 5,000 idle connections, and the rate and CPU time of 50 publishers with QoS 1. Each publisher
 has one message in flight, or 20 as Mosquitto's clients do. There is no subscriber, so Mosquitto discards the messages,
-while StreamIt stores them in one partition: without syncs, and then with its default, a sync before each
-acknowledgement. STREAMIT_BUILD selects another build.
+while StreamIt stores them in one partition and syncs them, on this disk and on the slow one. STREAMIT_BUILD selects
+another build.
 """
 
 import contextlib
@@ -22,14 +22,16 @@ import mqtt_wire
 import report
 
 CONNECTIONS, PUBLISHERS, ROUNDS, SECONDS = 5000, 50, 3, 2
+SLOW = "StreamIt, slow disk"
 SETTINGS = f"QoS 1, 100 B, no subscriber: only StreamIt stores the messages. Medians of {ROUNDS} rounds of {SECONDS} s."
 
 
-def start_streamit(stack, folder, name="node", sets=measure.ONROLL):
+def start_streamit(stack, folder, name="node", prefix=()):
     port = measure.free_port()
     plugins = f'mqtt: {{ }}; transport_tcp: {{ protocol = "mqtt"; port = {port}; }};'
-    node = harness.Node(folder, name, sets=sets, config=harness.with_plugins(folder, plugins)).start()
-    stack.callback(node.kill)
+    node = harness.Node(folder, name, config=harness.with_plugins(folder, plugins))
+    node.prefix = prefix
+    stack.callback(node.start().kill)
     measure.run([harness.CLI, "--server", node.server, "topic", "create", "bench", "--partitions", 1])
     return node.process.pid, port
 
@@ -43,6 +45,7 @@ def start_mosquitto(stack, folder):
     port, config = measure.free_port(), os.path.join(folder, "mosquitto.conf")
     with open(config, "w", encoding="utf-8") as file:
         file.write(f"listener {port} 127.0.0.1\nallow_anonymous true\nlog_dest none\nuser root\n")
+        file.write("max_queued_messages 0\n")  # otherwise a session loses all but 1,000
     process = harness.spawn([program, "-c", config])
     stack.callback(measure.end, process)
     measure.wait_port(port, process)
@@ -76,13 +79,12 @@ def load(pid, port, window):
 def compare(figures, servers, window):
     rounds = [{name: load(*server, window) for name, server in servers.items()} for _ in range(ROUNDS)]
     for name in servers:
-        rate, server_us, load_us = map(statistics.median, zip(*(each[name] for each in rounds)))
+        rate, server_us, _ = map(statistics.median, zip(*(each[name] for each in rounds)))
         figures.add(name, rate, "messages/s")
         figures.add("its CPU per message", server_us, "us")
-        figures.add("the publishers' CPU", load_us, "us")
 
-    ratios = [each["StreamIt"][0] / each["Mosquitto"][0] for each in rounds]
-    figures.add("ratio of the rates", statistics.median(ratios))
+    for name in "StreamIt", SLOW:
+        figures.add(f"{name} / Mosquitto", statistics.median(each[name][0] / each["Mosquitto"][0] for each in rounds))
 
 
 def main():
@@ -96,13 +98,11 @@ def main():
         with figures.part("idle", f"{CONNECTIONS:,} idle connections that have published once"):
             for name, server in servers.items():
                 idle(figures, name, *server)
+
+        servers[SLOW] = start_streamit(stack, folder, "slow", measure.slow_disk())
         for window in (1, 20):
             with figures.part(f"{window} in flight", f"{PUBLISHERS} publishers, each with {window} in flight"):
                 compare(figures, servers, window)
-
-        servers["StreamIt"] = start_streamit(stack, folder, "synced", sets=())
-        with figures.part("synced", f"{PUBLISHERS} publishers, each with 20 in flight, synced"):
-            compare(figures, servers, 20)
 
 
 if __name__ == "__main__":

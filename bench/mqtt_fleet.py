@@ -65,7 +65,7 @@ class Server:
 @contextlib.contextmanager
 def running(folder: str, name: str) -> Iterator[Server]:
     with tempfile.TemporaryDirectory(dir=folder) as own, contextlib.ExitStack() as stack:
-        started = mqtt.start_streamit(stack, own, sets=()) if name == "StreamIt" else mqtt.start_mosquitto(stack, own)
+        started = mqtt.start_streamit(stack, own) if name == "StreamIt" else mqtt.start_mosquitto(stack, own)
         yield Server(stack, *started)
 
 

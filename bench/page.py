@@ -13,20 +13,20 @@ import table
 PLAYERS = {
     "native": "StreamIt, libstreamit",
     "wire": "StreamIt, librdkafka",
+    "native_slow": "slow disk, libstreamit",
+    "wire_slow": "slow disk, librdkafka",
     "kafka": "Kafka, librdkafka",
     "java": "Kafka, Java",
     "nats": "NATS",
     "redis": "Redis",
 }
-WITHOUT_CLIENT = {"native": "StreamIt", "kafka": "Kafka"}
+WITHOUT_CLIENT = {"native": "StreamIt", "native_slow": "slow disk", "kafka": "Kafka"}
 # Title, unit, group, metric, and whether the chart shows it.
 LINES = (
     ("Write", "MB/s", "produce", "mb", True),
     ("Read from the page cache", "MB/s", "fetch", "mb", True),
     ("20,000 records/s: p50", "ms", "latency", "p50", True),
     ("20,000 records/s: p99", "ms", "latency", "p99", True),
-    ("20,000 records/s: p99.9", "ms", "latency", "p999", False),
-    ("20,000 records/s in and out: CPU", "cores", "cpu", "cpu_cores", False),
     ("One record at a time: p50", "ms", "one-at-a-time", "p50", True),
     ("Three replicas: write", "MB/s", "three-produce", "mb", True),
     ("Three replicas, 20,000 records/s: p95", "ms", "three-quorum", "p95", False),
@@ -36,6 +36,7 @@ LINES = (
 )
 APPLICATIONS = "applications"  # the entry of applications.py in the results
 LASTING = "lasting"  # that of applications.py --lasting
+INTERFACES = "interfaces"  # that of interfaces.py
 QUEUES = "queues"  # that of queues.py
 # Title, row of queues.py, metric.
 QUEUE_LINES = (
@@ -55,8 +56,8 @@ PAGE = """<!-- bench/page.py writes this page. -->
 # Performance
 
 StreamIt beside Apache Kafka, NATS JetStream and Redis streams, with records of 1 KB. All servers and clients share one
-machine. The other systems acknowledge a record before it is on disk. So unless a figure says otherwise, StreamIt has
-`flush.policy=onroll`, which does the same. [Its default](#the-default-flush-policy) waits for a sync.
+machine. **StreamIt has its defaults, so it syncs each record to disk before it acknowledges it. The others, with their
+defaults, do not.** So StreamIt is also measured with a **slow disk**, on which a library adds 2 ms to each sync.
 
 ![Bar charts of the figures in the table below](performance.svg)
 
@@ -66,7 +67,7 @@ A star marks a figure whose rounds were **all** disturbed: the host stopped the 
 Kafka was still compiling, or files had left the page cache. Do not rely on it for a comparison.
 
 The two librdkafka columns compare **the servers**: the client and the protocol are the same. To compare **each system
-with its fastest client**, take the better of its two columns. An empty cell has no valid measurement.
+with its fastest client**, take the better of its two columns. An empty cell was not measured.
 
 libstreamit is StreamIt's C client, and librdkafka a C client for Kafka. p50, p95, p99 and p99.9 are percentiles of the
 time until a write is acknowledged. The full results compare round by round, so their factors can differ from the
@@ -74,12 +75,11 @@ quotient of two cells.
 
 {facts}
 
-## The default flush policy
+## CPU time and syncs
 
-One node of StreamIt with `flush.policy=commit`, beside a Kafka that syncs nothing. For the slow disk, a library adds
-2 ms to each sync. At a fixed rate, franz-go sends records with random keys to a group of four consumers, and the topic
-has 100 partitions unless the row says otherwise. CPU time is that of the server's threads, without the kernel's
-write-back.
+Each system has one node. At a fixed rate, franz-go sends records with random keys to a group of four consumers, and the
+topic has 100 partitions unless the row says otherwise. CPU time is that of the server's threads, without the kernel's
+write-back. At full speed, a real client is the limit on these cores, so a small program also replays encoded requests.
 The bare program has no network; it syncs after each batch, or after as many as the client has in flight.
 
 {durable}
@@ -87,13 +87,14 @@ A star means that every round was disturbed. `bench/run.py build --rows durable 
 
 ## Settings
 
-- A figure in the table above is the median of three to eleven rounds, including disturbed ones. The systems take turns.
+- A figure in the table above is the median of three to seven rounds, including disturbed ones. The systems take turns.
   Kafka's start and failover are measured once.
-- One node has one partition and `acks=1`. Three nodes have six partitions, `acks=all` and `min.insync.replicas=2`.
-  There is no TLS and no compression, and no system syncs a record to disk before it acknowledges it.
-- StreamIt runs with the files in `etc/`, and with `onroll`. Kafka {kafka} has a heap of 1 GB, and its defaults except
-  for the settings in `bench/peers.py`. Redis has `appendfsync everysec`. NATS stores in files.
-- Before each measurement on this page, Kafka gets the load until its compilers use less than 0.05 cores for each node,
+- Producers have `acks=all`. One node has one partition. Three nodes have six partitions and `min.insync.replicas=2`.
+  There is no TLS and no compression.
+- StreamIt runs with the files in `etc/`. Kafka {kafka} has a heap of 1 GB. `bench/peers.py` changes its defaults only
+  so that it accepts batches of 2 MiB, has small internal topics, and starts groups and deletes files at once. Redis has
+  its log turned on, with the default `appendfsync everysec`. NATS stores in files.
+- Before each measurement, Kafka gets the load until its compilers use less than 0.05 cores for each node,
   but at most for a minute for each node. Its CPU time excludes compilation.
 - Batches hold up to 1 MB. Kafka's clients have `linger.ms=5` at full speed, 1 at a fixed rate, and 0 for single
   records. At a fixed rate on three nodes, librdkafka has at most five requests in flight, like the Java client.
@@ -107,18 +108,20 @@ A star means that every round was disturbed. `bench/run.py build --rows durable 
 - **To NATS and Redis:** they get a command for each record, over one connection, from a small client of ours. The
   others get batches. On some days, the whole machine stalls for over 10 ms during the loads of Redis. That makes its
   p99 several times longer.
-- **To StreamIt:** it writes to the disk during a load. Kafka and NATS leave that to the kernel, and these loads end
-  before it starts.
+- **To StreamIt:** it waits for the disk. Kafka and NATS leave the writing to the kernel, and these loads end before it
+  starts. For the same behaviour, set [`flush.policy=onroll`](guides/tuning.md).
+- **To slow disks:** only their syncs are slower. A real one may also have less bandwidth.
 - **To all:** a load lasts a few seconds at most, and there is no real network. On a virtual machine, the host can stop
   the CPUs for milliseconds, and tail latencies then differ several times between rounds. Trust factors, not percents.
 
-{applications}{lasting}{tools}{capacity}{queues}{services}## Repeat it
+{applications}{lasting}{tools}{capacity}{queues}{interfaces}{services}## Repeat it
 
     make bench BENCH_ARGS='--rows figures'
 
-This takes about eight minutes and rewrites this page. It also writes `build/RESULTS.md`, with the spread of the rounds,
-the disturbed rounds and bare programs; `bench/results.json` keeps every round. [bench/README.md](../bench/README.md)
-lists the benchmarks of other features. To measure your own cluster, see `streamit bench --help`.
+This takes about twelve minutes and rewrites the first table. It also writes `build/RESULTS.md`, with the spread of the
+rounds, the disturbed rounds and bare programs; `bench/results.json` keeps every round.
+[bench/README.md](../bench/README.md) lists the benchmarks of other features. To measure your own cluster, see
+`streamit bench --help`.
 """
 APPLICATIONS_TEXT = """## Many partitions
 
@@ -179,12 +182,37 @@ keeps the tools' JVM warm, so send more records to get the same figures.
 CAPACITY_TEXT = """## Full speed and synced writes
 
 At full speed, a real client is the limit on these cores. So a small program replays the same encoded requests to both
-systems, with `acks=all`, over 24 connections to 96 partitions. One record at a time goes to one partition. For synced
-writes, Kafka has `flush.messages=1`, and every replica syncs before the acknowledgement.
+systems, with `acks=all`, over 24 connections to 96 partitions. One record at a time goes to one partition. StreamIt
+always syncs. In the rows with "synced", Kafka does too: it has `flush.messages=1`.
 
 {table}
 
 A star means that every round was disturbed. `bench/run.py build --rows capacity --write` repeats this.
+{measured}
+
+"""
+INTERFACES_TEXT = """## Each feature through each interface
+
+Each row is the time of a whole job on one node, and its ratio to a peer, a bare program or another interface. **Below
+1, StreamIt is faster.** A second ratio is that of the slow disk. A figure is the median of 3 rounds.
+
+| input | records of 330 B of JSON, in 12 partitions | documents of 500 KB | existing topics, groups, schemas, retained messages | new topics | transactions |
+| --- | --- | --- | --- | --- | --- |
+| small | 100 | 1 | 10 | 1 | 1 |
+| large | 200,000 | 100 | 1,000 | 50 | 100 |
+
+{table}
+
+- Kafka's protocol has the same client on both servers: kcat, librdkafka's admin client, or Java for the queue. The
+  other interfaces stand beside those on Kafka. gRPC's records are random bytes from `streamit bench`, beside the same
+  load with librdkafka. HTTP, MQTT, gRPC's admin calls and the requests of the console's page come from Python, and
+  subscriptions from `mosquitto_sub`.
+- The start of a program counts, and is most of a small job. Kafka's admin client is already connected.
+- The bare server and Mosquitto store nothing. Kafka gets only one round to warm up. It starts a new group at once
+  here, and after 3 s by default; StreamIt waits its default time.
+- The command and the console also show the sizes of topics and the lag of groups, which Kafka's lists lack.
+
+`bench/interfaces.py --write` repeats this.
 {measured}
 
 """
@@ -203,8 +231,8 @@ A star means that Kafka was still compiling its code. `bench/queues.py build --w
 SERVICES = {
     "http": (
         "Records over HTTP",
-        "http_posts.py --beside OLD",
-        "wrk posts single records of 100 B. OLD is a build without cursors. A figure is a median of 3 rounds.",
+        "http_posts.py",
+        "wrk posts single records of 100 B. The bare server stores nothing. A figure is a median of 3 rounds.",
     ),
     "http_reads": (
         "Reads over HTTP",
@@ -287,7 +315,7 @@ def panel(title, unit, values, texts, names):
     ]
     for i, (player, value) in enumerate(values.items()):
         y, width = 26 + i * LINE_HEIGHT, max(1, value / max(values.values()) * BAR_WIDTH)
-        color = OURS if names[player].startswith("StreamIt") else THEIRS
+        color = OURS if names[player].startswith(("StreamIt", "slow disk")) else THEIRS
         out += [
             f'<text x="{LABEL_WIDTH - 8}" y="{y + 12}" text-anchor="end">{names[player]}</text>',
             f'<rect x="{LABEL_WIDTH}" y="{y}" width="{width:.1f}" height="15" fill="{color}"/>',
@@ -398,7 +426,7 @@ def tools_text(results):
     lines, facts = [], {}
     for group in kafka_tools.GROUPS:
         for row in group.rows:
-            names = (row.name, row.limits[0].name)
+            names = [f"{player}.{row.name.partition('.')[2]}" for player in kafka_tools.PLAYERS]
             rounds = [r for r in results.get(group.name, {}).get("rounds", []) if all(name in r for name in names)]
             if not rounds:
                 continue
@@ -411,7 +439,7 @@ def tools_text(results):
     if not lines:
         return ""
     return TOOLS_TEXT.format(
-        table=table.markdown(lines, ["", "StreamIt", "Kafka", "disturbed rounds"]),
+        table=table.markdown(lines, ["", "StreamIt", "slow disk", "Kafka", "disturbed rounds"]),
         measured=measured(facts),
         size=kafka_tools.RECORD_BYTES,
         topic=kafka_tools.TOPIC,
@@ -435,7 +463,7 @@ def capacity_text(results):
 
 
 def durable_text(results):
-    """The figures of the default. Those of onroll and of another build are only in results.json."""
+    """The figures of this build. Those of another build are only in results.json."""
     lines, facts = [], {}
     for group in (group for group in durable.GROUPS if group.name in results):
         rounds = results[group.name]["rounds"]
@@ -450,6 +478,25 @@ def durable_text(results):
 
     text = table.markdown(lines, ["", "StreamIt", "beside", "ratio"]) + "\n\n" if lines else ""
     return text + measured(facts)
+
+
+def interfaces_table(rows):
+    """The lines and the head of a table, from the rows of interfaces.py."""
+
+    def cells(figures):
+        slow = f" / {table.number(figures['slow_ratio'])}" if "slow_ratio" in figures else ""
+        return [table.number(figures["ours_ms"]), table.number(figures["ours_ratio"]) + slow]
+
+    lines, features = [], list(dict.fromkeys(row["feature"] for row in rows))
+    for feature in features:
+        for i, row in enumerate(row for row in rows if row["feature"] == feature):
+            names = ["" if i else feature, row["interface"], row["beside"]]
+            lines.append([*names, *cells(row["small"]), *cells(row["large"])])
+    return lines, ["feature", "interface", "beside", "small, ms", "ratio", "large, ms", "ratio"]
+
+
+def interfaces_text(facts, rows):
+    return INTERFACES_TEXT.format(table=table.markdown(*interfaces_table(rows)), measured=measured(facts))
 
 
 def report_table(entry):
@@ -493,6 +540,7 @@ def text(results):
         tools=tools_text(results),
         capacity=capacity_text(results),
         queues=queues_text(**results[QUEUES]) if QUEUES in results else "",
+        interfaces=interfaces_text(**results[INTERFACES]) if INTERFACES in results else "",
         services=services_text(results),
     )
 

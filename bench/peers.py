@@ -255,16 +255,15 @@ class Delay:
 class StreamIt(Servers):
     name = "StreamIt"
     LOG_FOLDERS, TOPIC_CONFIG = "*/storage_mmap", {}
-    SYNC_CONFIG = {"flush.policy": "commit"}
+    SYNC_CONFIG = {}
 
-    def __init__(self, folder, count, sets=(), ca=None, delay_us=0, daemon=None, prefix=()):
-        """`sets` may override measure.ONROLL. `delay_us`: of each direction between the nodes. `daemon`: that of
-        another build. `prefix`: what stands before its command line."""
+    def __init__(self, folder, count, sets=(), ca=None, delay_us=0, daemon=None, prefix=(), config=harness.CONFIG):
+        """`delay_us`: of each direction between the nodes. `daemon`: that of another build. `prefix`: what stands
+        before its command line. `config`: of a single node."""
         os.makedirs(folder, exist_ok=True)
-        sets = [*measure.ONROLL, *sets]
         self.folder, self.ca = folder, ca
         self.cluster = Cluster(folder, sets=sets, proxied=delay_us > 0) if count > 1 else None
-        self.nodes = self.cluster.nodes if self.cluster else {1: harness.Node(folder, sets=sets)}
+        self.nodes = self.cluster.nodes if self.cluster else {1: harness.Node(folder, sets=sets, config=config)}
         for node in self.nodes.values():
             node.daemon, node.prefix = daemon or node.daemon, [*prefix, *node.prefix]
         if ca:
@@ -290,6 +289,13 @@ class StreamIt(Servers):
     def start(self, node):
         self.nodes[node].start()
         self.cluster.wait_voters()
+
+
+class SlowStreamIt(StreamIt):
+    """Each of its syncs takes 2 ms longer."""
+
+    def __init__(self, folder, count):
+        super().__init__(folder, count, prefix=measure.slow_disk())
 
 
 class Kafka(Servers):

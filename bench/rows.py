@@ -354,7 +354,7 @@ GROUPS = (
         "produce-100",
         produce_small,
         3,
-        "3,000,000 records of 100 B (NATS, Redis: 300,000), 1 partition, acks=leader, unlimited rate",
+        "3,000,000 records of 100 B (NATS, Redis: 300,000), 1 partition, acks=all, unlimited rate",
         both(
             "produce 100 B",
             "MB/s",

@@ -233,7 +233,7 @@ def arguments():
         "--rows", default=",".join(SETS), metavar="GROUP,...", help="only these groups; `list` names them"
     )
     parser.add_argument(
-        "--rounds", type=int, help="of each group (default: 5 or 11 for tail latencies, 3 for most others)"
+        "--rounds", type=int, help="of each group (default: 5 or 7 for tail latencies, 3 for most others)"
     )
     parser.add_argument("--dir", help="make the data folder here: which disk is measured")
     parser.add_argument(

@@ -67,7 +67,6 @@ class Stage(contextlib.ExitStack):
         return self.run(harness.Node(self.folder, name, config=config))
 
     def run(self, node):
-        node.sets += measure.ONROLL
         self.callback(lambda: node.process and node.kill())
         return node.start()
 

@@ -14,7 +14,6 @@ from loads import Load
 from measure import Skipped, harness
 from table import Group, Limit, Row
 
-COMMIT = {"flush.policy": "commit"}
 OLD_CLIENT = "org.apache.kafka:kafka-clients:3.9.1"
 REQUESTS = {"new": 2, "old": 3}  # of a transaction: Produce and EndTxn; AddPartitionsToTxn before them
 WARMING_PRODUCERS = 8
@@ -32,29 +31,29 @@ def run(bench, player, servers, *args):
     bench.put(player, **result, mb=result["per_s"] * Load.size / 1e6)
 
 
-def topic_of(bench, nodes=1, config=None):
+def topic_of(bench, nodes=1):
     """A context that gives a new topic of StreamIt, with a partition for each node."""
-    return bench.place("native", Load(0, nodes=nodes, partitions=nodes), config)
+    return bench.place("native", Load(0, nodes=nodes, partitions=nodes))
 
 
 def in_new_topics(bench, loads, n, size):
-    """`loads`: {player: (mode, transactional id, settings of its topic)}. The order rotates with the rounds."""
+    """`loads`: {player: (mode, transactional id)}. The order rotates with the rounds."""
     players = list(loads)
     first = bench.number % len(players)
     for player in players[first:] + players[:first]:
-        mode, name, config = loads[player]
-        with topic_of(bench, 1, config) as topic:
+        mode, name = loads[player]
+        with topic_of(bench) as topic:
             bench.prepare(size)
             run(bench, player, bench.streamit(), mode, topic, name, n)
 
 
 def loop(bench):
-    loads = {"native": ("loop", ID, None), "plain": ("loop", "-", COMMIT), "synced": ("loop", ID, COMMIT)}
+    loads = {"native": ("loop", ID), "plain": ("loop", "-")}
     in_new_topics(bench, loads, bench.plan.transactions_ms // 2, 16 * measure.MIB)
 
 
 def bulk(bench):
-    loads = {"native": ("bulk", ID, None), "plain": ("stream", "-", COMMIT), "flushing": ("bulk", "-", COMMIT)}
+    loads = {"native": ("bulk", ID), "plain": ("stream", "-"), "flushing": ("bulk", "-")}
     in_new_topics(bench, loads, bench.plan.large, bench.plan.large * Load.size)
 
 
@@ -209,13 +208,7 @@ GROUPS = (
                 "a transaction of one record: p50",
                 "ms",
                 "native.p50_ms",
-                (Limit("one record, flush.policy=commit", "plain.p50_ms"),),
-            ),
-            Row(
-                "the same with flush.policy=commit",
-                "ms",
-                "synced.p50_ms",
-                (Limit("one record, flush.policy=commit", "plain.p50_ms"),),
+                (Limit("one record", "plain.p50_ms"),),
             ),
         ),
     ),
@@ -230,7 +223,7 @@ GROUPS = (
                 "MB/s",
                 "native.mb",
                 (
-                    Limit("idempotent, flush.policy=commit", "plain.mb"),
+                    Limit("idempotent", "plain.mb"),
                     Limit("the same with a flush every 100 ms", "flushing.mb"),
                 ),
             ),

@@ -135,17 +135,18 @@ class Arithmetic(unittest.TestCase):
             for steal in (0, 50)
         ]
         results = {"produce": {"facts": dict(measure.machine(".")), "rounds": rounds}}
-        self.assertIn(r"| 111 |  | 222\* |", page.text(results))
+        self.assertIn(r"| 111 |  |  |  | 222\* |", page.text(results))
         self.assertEqual(re.findall(r">(\d+\*?)<", page.chart(results)), ["111", "222*"])
 
     def test_kafkas_tools_are_shown_without_their_disturbed_rounds(self):
         def text(*rounds):
             return page.text({"tools-end-to-end": {"facts": dict(measure.machine(".")), "rounds": rounds}})
 
-        quiet, busy = {"wire.mean": 111, "kafka.mean": 222}, {"wire.mean": 333, "kafka.mean": 444}
+        quiet = {"wire.mean": 111, "wire_slow.mean": 555, "kafka.mean": 222}
+        busy = {"wire.mean": 333, "wire_slow.mean": 666, "kafka.mean": 444}
         busy["kafka.other_cores"] = 1
-        self.assertIn("| 111 | 222 | 2 of 3 |", text(busy, quiet, busy))
-        self.assertIn(r"| 333\* | 444\* | 1 of 1 |", text(busy))
+        self.assertIn("| 111 | 555 | 222 | 2 of 3 |", text(busy, quiet, busy))
+        self.assertIn(r"| 333\* | 666\* | 444\* | 1 of 1 |", text(busy))
         self.assertNotIn("Kafka's own tools", text({"wire.mean": 111}))
 
     def test_the_page_shows_a_capacity_only_beside_kafka(self):
@@ -161,6 +162,16 @@ class Arithmetic(unittest.TestCase):
         text = page.text({"durable-tx": {"facts": dict(measure.machine(".")), "rounds": [values]}})
         self.assertIn("| a transaction: p50, slow disk | 12.0 ms | one sync: 2.00 | 6.00 (6.00 .. 6.00) |", text)
         self.assertNotIn("777", text)
+
+    def test_the_interfaces_of_a_feature_stand_together_with_the_ratios_of_both_disks(self):
+        fast, both = {"ours_ms": 111, "ours_ratio": 0.5}, {"ours_ms": 222, "ours_ratio": 2, "slow_ratio": 3}
+        rows = [
+            {"feature": feature, "interface": interface, "beside": "Kafka", "small": fast, "large": both}
+            for feature, interface in (("write", "HTTP"), ("read", "HTTP"), ("write", "gRPC"))
+        ]
+        lines, _ = page.interfaces_table(rows)
+        self.assertEqual([line[:2] for line in lines], [["write", "HTTP"], ["", "gRPC"], ["read", "HTTP"]])
+        self.assertEqual(lines[0][3:], ["111", "0.50", "222", "2.00 / 3.00"])
 
     def test_a_part_of_a_report_replaces_only_itself(self):
         with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
