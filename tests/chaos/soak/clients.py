@@ -39,6 +39,7 @@ BURST, SIZE, PERIOD_S = 10, 200, 0.5  # each producer sends BURST records of SIZ
 KEYS = 1500  # of a stream in the compacted topic: a record is replaced after 75 s
 REREAD_S = 90  # longer than a record stays on the disks of the tiered topic
 CHURN_PAUSE_S = 2
+STUCK_S = 5  # see MetadataLog
 WAIT_MS = harness.WAIT_S * 1000
 
 
@@ -60,12 +61,20 @@ class MetadataLog:
 
     A new consumer also reports an unknown topic without having asked any node: this happens if it loses its only
     connection while it logs in at its coordinator. Only its log tells the two cases apart.
+
+    If its node dies during its first request for the topic, librdkafka 2.0 asks no other node for five minutes, also
+    with Kafka. An application must then start a new consumer.
     """
 
     def __init__(self):
-        self.topics = []
+        self.topics, self.failed_at_s = [], None
+
+    def is_stuck(self):
+        return not self.topics and self.failed_at_s is not None and time.monotonic() > self.failed_at_s + STUCK_S
 
     def log(self, level, text, *args):
+        if self.failed_at_s is None and (text % args).startswith("FAIL"):
+            self.failed_at_s = time.monotonic()
         self.topics += re.findall(r"Topic #\d+/\d+: (.*)", text % args)
         logging.getLogger("librdkafka").log(level, text, *args)
 
@@ -459,16 +468,26 @@ class Clients:
             assert retry(producer.abort_transaction)
         yield "produced"
 
-        responses = MetadataLog()
+        while not (yield from self._consume_once(name)):
+            logging.info("%s: a new consumer replaces one that is stuck", name)
+        yield "closed"
+
+    def _consume_once(self, name):
+        """Returns False if the consumer is stuck. Its time counts as a wait."""
+        responses, unknown = MetadataLog(), KafkaError.UNKNOWN_TOPIC_OR_PART
         with self._consumer(name, debug="metadata", logger=responses) as consumer:
             consumer.subscribe([name])
-            unknown = KafkaError.UNKNOWN_TOPIC_OR_PART
-            records = harness.until(f"{name} is read", lambda: list(self._poll(consumer, ignored_error=unknown)))
+            records = harness.until(
+                f"{name} is read", lambda: list(self._poll(consumer, ignored_error=unknown)) or responses.is_stuck()
+            )
+            if records is True:
+                return False
+
             responses.assert_topic_was_known()
             assert [value for *_, value in records] == [name], records
             yield "consumed"
             consumer.commit(offsets=[TopicPartition(SHARED_TOPIC, 0, 0)])
-        yield "closed"
+        return True
 
     def _visit_cli(self, name):
         cli = functools.partial(self.deployment.cli, user=USER)
