@@ -20,7 +20,8 @@
  * reports the errors of the disk. An error in starting the write-back counts as a failed sync,
  * because the file system may have dropped the pages, and may report that only once. Small logs
  * take part: partitions that grow evenly get their first sync together, and would write all their
- * data at once.
+ * data at once. So do appends that the journal has taken, or its next frame would wait for the disk
+ * behind all of them.
  *
  * A log without readers (STI_APPEND_NO_READERS) drops a closed segment from the page cache once it
  * is synced, so that the next writes reuse its pages (decisions/replication.md#speed). The active
@@ -205,8 +206,7 @@ static bool behind_range(const struct sti_storage_partition *part, uint32_t *fro
     *to = seg->size - seg->size % BEHIND_BYTES;
 
     /* A sync that is due writes these pages anyway. */
-    bool sync_due = part->settings.flush_policy == STI_FLUSH_COMMIT ||
-                    part->sync_target > part->synced_end || part->waiters != NULL;
+    bool sync_due = part->sync_target > part->synced_end || is_awaited(part);
     return *from < *to && !sync_due && !part->sync_paused;
 }
 

@@ -346,6 +346,32 @@ static void test_a_small_append_behind_a_large_one_awaits_both_syncs(void **stat
     assert_int_equal(segment_syncs(), 1);
 }
 
+static uint32_t written_behind(int i)
+{
+    pthread_mutex_lock(&parts[i]->mu);
+    uint32_t size = seglog_segment_active(parts[i])->behind_size;
+    pthread_mutex_unlock(&parts[i]->mu);
+    return size;
+}
+
+/* Otherwise the first sync of the segments writes megabytes, and the journal waits for the disk. */
+static void test_journaled_appends_are_written_behind(void **state)
+{
+    enum { PIECE = 512 << 10, SMALL = SEGLOG_SMALL_APPEND_MAX / 2 };
+    (void)state;
+
+    fx.settings.segment_bytes = 4 << 20;
+    begin();
+    for (int size = 0; size < PIECE; size += SMALL) {
+        assert_int_equal(fixture_append(&fx, parts[0], state_of(0).written_end, 1, SMALL, 1, 1),
+                         STI_OK);
+        await_synced(0);
+    }
+
+    AWAIT(written_behind(0) == PIECE);
+    assert_int_equal(segment_syncs(), 0);
+}
+
 static void test_a_frame_acknowledges_nothing_that_was_truncated(void **state)
 {
     (void)state;
@@ -878,6 +904,7 @@ int main(void)
         CASE(test_a_frame_whose_sync_failed_acknowledges_nothing, NULL),
         CASE(test_a_sync_does_not_cover_an_append_during_it, NULL),
         CASE(test_a_small_append_behind_a_large_one_awaits_both_syncs, NULL),
+        CASE(test_journaled_appends_are_written_behind, NULL),
         CASE(test_a_frame_acknowledges_nothing_that_was_truncated, NULL),
         CASE(test_a_kill_may_undo_a_truncation_but_leaves_no_gap, NULL),
         CASE(test_the_replay_creates_missing_segments, NULL),
