@@ -3,7 +3,7 @@
 
     ninja -C build programs raw_http raw_kafka slow_disk && bench/interfaces.py [PATTERN] [--write]
 
-It takes about five minutes. PATTERN is a regular expression for "FEATURE: INTERFACE", such as 'read.*: HTTP'. A figure
+It takes about eight minutes. PATTERN is a regular expression for "FEATURE: INTERFACE", such as 'read.*: HTTP'. A figure
 is the time of a whole job, and the start of a program counts. The ratios are medians of rounds in which the sides take
 turns, after one round that is not measured. Jobs that wait for a sync are also timed with the slow disk.
 """
