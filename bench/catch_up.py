@@ -25,7 +25,6 @@ import confluent_kafka
 if __name__ == "__main__" and len(sys.argv) > 1 and not sys.argv[1].startswith("-"):
     os.environ["STREAMIT_BUILD"] = os.path.abspath(sys.argv.pop(1))  # the harness looks for the programs there
 
-import measure
 from measure import harness
 
 PARTITIONS, RECORDS, SIZE = 16, 400, 15000  # records in each partition; each is a batch

@@ -1,5 +1,5 @@
 #!/usr/bin/env tests/python
-"""Transactions, users, rules, quotas, tiered topics and backlogs of earlier releases are whole, and can be used further.
+"""Transactions, users, rules, quotas, tiered topics and backlogs of earlier releases are whole and still usable.
 
     test_state.py              check the archives in folders/
     test_state.py --write      add the archives of the version in STREAMIT_BUILD: before its release, and never again
