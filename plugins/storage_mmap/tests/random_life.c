@@ -60,12 +60,27 @@ static struct sti_storage_state state_of(const struct log *log)
     return state;
 }
 
+/* An open may have undone a truncation. */
+static int on_found(void *arg, const struct sti_batch_header *header)
+{
+    struct log *log = arg;
+
+    log->ids[header->base_offset] = header->max_timestamp;
+    log->epochs[header->base_offset] = header->leader_epoch;
+    note("found", log, header->base_offset, header->max_timestamp, 0);
+    return 0;
+}
+
 static void open_log(struct log *log, uint32_t flags)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
     int rc = fixture_open(&log->fx, log->topic, flags, &log->part, &state);
 
     assert_int_not_equal(rc, STI_E_DATA_LOSS);
+    if (rc == STI_OK && state.log_start < state.written_end) {
+        assert_int_equal(
+            fx.api->headers(log->part, state.log_start, INT64_MAX, on_found, log, NULL), STI_OK);
+    }
     if (rc == STI_OK) {
         note("opened", log, state.log_start, state.written_end, state.synced_end);
     }

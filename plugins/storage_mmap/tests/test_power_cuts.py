@@ -33,6 +33,7 @@ class Log:
         self.synced = 0  # the offsets below it must be there
         self.start = 0  # the log starts here at the latest
         self.limit = None  # of `synced`, during a truncation
+        self.found = []  # the batches that an open is listing
 
     def replace(self, end):
         self.older.append(self.now)
@@ -57,15 +58,19 @@ class Log:
             self.start = max(self.start, offset)
         elif what == "settled" and self.limit is None:
             self.older = []
+        elif what == "found":
+            self.found.append(second)
         elif what == "opened":
-            self.reopened(second, third)
+            self.reopened(offset, second, third)
 
-    def reopened(self, end, synced):
+    def reopened(self, start, end, synced):
         """An open in the same process may undo a truncation that was not durable, or finish one that had failed."""
-        assert end >= self.synced, f"an open ends the log at {end}, but {self.synced} was synced"
+        self.check(start, end, self.found)
         self.limit = None
         self.older.append(self.now)
-        self.now = {offset: batch for version in self.older for offset, batch in version.items() if offset < end}
+        self.now = {offset: batch for offset, batch in self.now.items() if offset < start}
+        self.now.update(enumerate(self.found, start))
+        self.found = []
         self.synced = max(self.synced, synced)
 
     def check(self, start, end, batches):
