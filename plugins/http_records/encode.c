@@ -305,6 +305,17 @@ static void on_value(struct sti_serde_encode *call, uint32_t index, const uint8_
     memcpy(room + sizeof len, data, len);
 }
 
+/* The number of the line of the body that has a record of JSON lines. */
+static size_t line_of(const struct records_post *post, const struct records_item *item)
+{
+    size_t number = 1;
+
+    for (const char *at = post->body.data; at < item->parts[RECORDS_VALUE].data; at++) {
+        number += *at == '\n';
+    }
+    return number;
+}
+
 static void misfit_explain(struct records_post *post, const struct sti_serde_encode *call)
 {
     char record[32] = "";
@@ -313,7 +324,10 @@ static void misfit_explain(struct records_post *post, const struct sti_serde_enc
     for (uint32_t i = 0; part_next(post, &place) != NULL && i < call->next; i++) {
         place++;
     }
-    if (!records_is_single(post->format)) {
+    if (post->format == RECORDS_LINES) {
+        (void)snprintf(record, sizeof record,
+                       "line %zu: ", line_of(post, &post->items[place / RECORDS_PARTS]));
+    } else if (records_is_envelope(post->format)) {
         (void)snprintf(record, sizeof record, "records[%zu]: ", place / RECORDS_PARTS);
     }
 
@@ -391,7 +405,8 @@ static void encoding_end(struct records_post *post)
     }
 
     /* The first header of a single record is its content type, which is no longer true. */
-    if (records_is_single(post->format) && post->schemas[RECORDS_VALUE].id != 0) {
+    if (records_is_single(post->format) && post->schemas[RECORDS_VALUE].id != 0 &&
+        sti_http_header(post->request, "content-type") != NULL) {
         post->header_count = --post->shared_count;
         memmove(post->headers, post->headers + 1, post->header_count * sizeof *post->headers);
     }

@@ -39,7 +39,7 @@ static bool header_add(struct records_post *post, const char *name, const char *
 /* True if a name is `word` in any case, or differs by one letter or by one swap. */
 static bool resembles(const char *name, const char *word)
 {
-    while (*name != '\0' && (*name | 0x20) == *word) {
+    while (*name != '\0' && (*name | 0x20) == (*word | 0x20)) {
         name++;
         word++;
     }
@@ -54,7 +54,7 @@ static bool resembles(const char *name, const char *word)
 }
 
 /* A webhook may have parameters of its own. But with a mistyped one, a record would silently lose its
- * key or its partition. */
+ * key, its partition or its schema. */
 static bool parameter_read(struct records_post *post, size_t index)
 {
     const struct sti_http_request *request = post->request;
@@ -75,7 +75,9 @@ static bool parameter_read(struct records_post *post, size_t index)
                        field->name);
         return false;
     }
-    if (!is_ours && (resembles(field->name, "key") || resembles(field->name, "partition"))) {
+    if (!is_ours &&
+        (resembles(field->name, "key") || resembles(field->name, "partition") ||
+         resembles(field->name, "key_schema_id") || resembles(field->name, "value_schema_id"))) {
         records_refuse(request, 400,
                        "unknown query parameter \"%.40s\"; this request takes key, partition, and "
                        "those of the option `parameters`",

@@ -4,6 +4,8 @@
  * into the response. Its status is 200 if any record is stored, because a client that sees an error
  * may send all records again. Otherwise it is that of the error.
  */
+#include <ctype.h>
+
 #include "post.h"
 #include "streamit/text.h"
 
@@ -130,9 +132,24 @@ static bool repetition_check(const struct records_post *post)
     return fits;
 }
 
-/* With a byte order mark, a filter or a consumer would not take the value for JSON. */
+static bool begins_an_object(struct records_span text)
+{
+    size_t at = 0;
+
+    (void)sti_text_start(&text.data, &text.len);
+    while (at < text.len && isspace((unsigned char)text.data[at])) {
+        at++;
+    }
+    return at < text.len && text.data[at] == '{';
+}
+
 static bool single_read(struct records_post *post)
 {
+    if (post->format == RECORDS_UNTYPED) {
+        post->format = begins_an_object(post->body) ? RECORDS_DOCUMENT : RECORDS_RAW;
+    }
+
+    /* With a byte order mark, a filter or a consumer would not take the value for JSON. */
     const char *refusal =
         post->format == RECORDS_DOCUMENT ? sti_text_start(&post->body.data, &post->body.len) : NULL;
     if (refusal != NULL) {

@@ -107,6 +107,7 @@ void records_describe(const struct sti_http_request *request, int32_t partition)
 /* What the Content-Type of a POST says about its body. */
 enum records_format {
     RECORDS_RAW,             /* one record, which is stored as it is */
+    RECORDS_UNTYPED,         /* the same, unless it begins like a JSON object */
     RECORDS_DOCUMENT,        /* one record in JSON */
     RECORDS_LINES,           /* a JSON value in each line */
     RECORDS_UNSUPPORTED,     /* an unknown type of the REST proxy */

@@ -38,6 +38,10 @@ enum records_format records_format_of(const char *content_type)
                  {KAFKA_TYPE ".avro.v1+json", RECORDS_ENVELOPE_AVRO},
                  {KAFKA_TYPE ".jsonschema.v2+json", RECORDS_ENVELOPE_JSON_SCHEMA},
                  {KAFKA_TYPE ".protobuf.v2+json", RECORDS_ENVELOPE_PROTOBUF},
+                 /* Clients send these three if their user names no type. */
+                 {"", RECORDS_UNTYPED},
+                 {"text/plain", RECORDS_UNTYPED},
+                 {"application/x-www-form-urlencoded", RECORDS_UNTYPED},
                  {RECORDS_JSON, RECORDS_DOCUMENT},
                  {"text/json", RECORDS_DOCUMENT},
                  {"application/x-ndjson", RECORDS_LINES},

@@ -86,6 +86,23 @@ class Subjects(EncodingCase):
             ],
         )
 
+    def test_json_with_the_default_content_type_of_its_client_is_encoded(self):
+        """These are the types of `curl -d`, of a browser's fetch, and of Python's requests."""
+        self.begin()
+        value = framed(self.register("t-value", ORDER), TEA_BYTES)
+        self.grpc.create("plain")
+        form, event = "application/x-www-form-urlencoded", [(b"ce_id", b"1")]
+
+        for headers in {"content_type": form}, {"content_type": "text/plain;charset=UTF-8"}, {}:
+            self.assert_error(self.http.post("t", b'{"item": 5}', **headers), 422, "the topic has a schema")
+            self.http.post("t", b"\xef\xbb\xbf\n" + json.dumps(TEA).encode(), ce_id="1", **headers)
+        self.http.post("t", value, content_type=form)
+        self.http.post("plain", b"{ no JSON ", content_type=form)
+
+        typed = [(b"content-type", form.encode())]
+        self.assertEqual(self.stored(), [(None, value, event)] * 3 + [(None, value, typed)])
+        self.assertEqual(self.stored("plain"), [(None, b"{ no JSON ", typed)])
+
     def test_a_request_with_a_record_that_does_not_fit_stores_nothing(self):
         self.begin(listener="max_message_bytes = 20000;")
         self.register("t-value", ORDER)
@@ -96,6 +113,8 @@ class Subjects(EncodingCase):
         records = [{"key": 1}, {"value": TEA}, {"value": {"item": "tea", "cents": "x"}}]
         for cause in "records[2]: ", "cents":
             self.assert_error(self.http.post_records("t", records), 422, cause)
+        lines = b'{"item": "tea"}\n\n{"item": 5}\n'
+        self.assert_error(self.http.post("t", lines, content_type="application/x-ndjson"), 422, "line 3: ")
         self.assert_error(self.http.post_records("padded", [{"value": {}}] * 5), 413, "encoded")
         self.assertEqual(self.stored(), [])
 
