@@ -39,7 +39,7 @@ struct check {
     bool of_defaults;
     struct sti_admin_description *defaults; /* NULL: they are not known */
     int64_t scan_bytes_left;
-    bool deletes, needs_yes;
+    bool deletes, needs_yes, lacks_unit;
 };
 
 /* What a change does to one topic. */
@@ -148,6 +148,12 @@ static void causes_find(const struct check *c, const struct sti_admin_descriptio
                              !has_word(e->values[BY_TIERING], "true", false);
 }
 
+static bool lacks_unit(const struct sti_admin_setting *given)
+{
+    return given != NULL && given->value != NULL &&
+           given->value[strspn(given->value, "0123456789+-. \t")] == '\0';
+}
+
 /* True if the command line leaves no doubt that the user wants this loss. */
 static bool is_meant(const struct check *c, enum cause cause)
 {
@@ -161,8 +167,7 @@ static bool is_meant(const struct check *c, enum cause cause)
         return false; /* a unit says nothing about the other cause */
     }
 
-    bool has_unit = given->value[strspn(given->value, "0123456789+-. \t")] != '\0';
-    return cause == BY_TIERING || has_unit;
+    return cause == BY_TIERING || !lacks_unit(given);
 }
 
 /* ---- counting -------------------------------------------------------------------------------- */
@@ -316,6 +321,7 @@ static void topic_check(void *ctx, const struct sti_admin_description *topic)
         if (e.applies[cause] && (e.records[cause] > 0 || e.unknown_count > 0)) {
             cause_print(&e, cause);
             c->needs_yes = c->needs_yes || !is_meant(c, cause);
+            c->lacks_unit = c->lacks_unit || lacks_unit(given_find(c->given, cause_keys[cause]));
         }
     }
 }
@@ -410,9 +416,26 @@ int cli_alter_check(const struct cli *cli, const char *topic, const struct cli_s
                    : sti_err_set(err, STI_E_CANCELLED, "nothing was changed");
     }
     if (c.needs_yes) {
-        return sti_err_set(err, STI_E_PRECONDITION,
-                           "nothing was changed, because it would delete records: confirm with "
-                           "--yes; a shorter retention needs only a unit, as in retention.ms=30d");
+        return sti_err_set(
+            err, STI_E_PRECONDITION,
+            "nothing was changed, because it would delete records: confirm with "
+            "--yes%s",
+            c.lacks_unit ? "; a shorter retention needs only a unit, as in retention.ms=30d" : "");
     }
     return STI_OK;
+}
+
+void cli_retention_warn(const struct cli_settings *settings)
+{
+    enum { PLAUSIBLE_MS = 3600 * 1000 };
+    const struct sti_admin_setting *given = given_find(settings, cause_keys[BY_AGE]);
+    int64_t keep_ms;
+
+    if (lacks_unit(given) && units_parse("ms", given->value, &keep_ms) && keep_ms >= 0 &&
+        keep_ms < PLAUSIBLE_MS) {
+        cli_line(stderr,
+                 "warning: retention.ms has no unit, so records are kept for %" PRId64
+                 "ms. For seconds or days, write 30s or 7d",
+                 keep_ms);
+    }
 }

@@ -13,4 +13,7 @@
 int cli_alter_check(const struct cli *cli, const char *topic, const struct cli_settings *settings,
                     uint32_t flags, struct sti_err *err);
 
+/* Warn of a retention.ms that was probably meant in seconds or days. */
+void cli_retention_warn(const struct cli_settings *settings);
+
 #endif /* STREAMIT_CLI_ALTER_CHECK_H */

@@ -93,8 +93,8 @@ bool cli_should_repeat(const struct cli *cli, int rc, uint64_t began_us)
     return rc == STI_E_TIMED_OUT && (cli->if_exists || cli->if_not_exists) && has_time;
 }
 
-/* Warn of the settings that were just set, but have no effect. The change has succeeded, so a
- * failed lookup is no error. */
+/* Warn of the settings that were just set, but have no effect or an unlikely one. The change has
+ * succeeded, so a failed lookup is no error. */
 static void warn_of_settings(const struct cli *cli, const struct topic_args *args)
 {
     enum { LOOKUP_WAIT_MS = 2000 };
@@ -103,6 +103,7 @@ static void warn_of_settings(const struct cli *cli, const struct topic_args *arg
     struct cli impatient = *cli;
     impatient.timeout_ms = MIN(cli->timeout_ms, LOOKUP_WAIT_MS);
 
+    cli_retention_warn(given);
     if (given->count == 0 || cli_client_new(&impatient, &impatient.client) != CLI_OK) {
         return;
     }

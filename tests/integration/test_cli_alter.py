@@ -58,7 +58,7 @@ class Alter(harness.TestCase):
 
     def test_a_shorter_retention(self):
         self.fill("t", days=(5, 3, 0, 4))
-        self.refused("t", "-c retention.ms=30", "up to 4 of 4 records", "kept for 30ms")
+        self.refused("t", "-c retention.ms=30", "up to 4 of 4 records", "kept for 30ms", "only a unit")
         self.refused("t", "-c retention.ms=0", "up to 4 of 4")
         self.refused("t", f"-c retention.ms={2 * DAY_MS}", "up to 2 of 4", "kept for 2d")
         self.refused("t", "-c retention.bytes=10", "up to 4 of 4", "newest 10 bytes")
@@ -77,6 +77,12 @@ class Alter(harness.TestCase):
         self.assertIn("up to 2 of 4", self.do("topic alter t -c retention.ms=2d").err)
         self.do("topic alter t -c retention.ms=30 --yes")
         self.assertEqual(self.settings("t")["retention.ms"]["value"], "30")
+
+    def test_a_short_retention_without_a_unit_is_pointed_out_before_there_are_records(self):
+        self.assertIn("kept for 7ms", self.do("topic create t -c retention.ms=7").err)
+        self.assertIn("kept for 604800ms", self.do("topic alter t -c retention.ms=604800").err)
+        for meant in "7ms", "7d", "-1", "", DAY_MS:
+            self.assertEqual(self.do(f"topic alter t -c retention.ms={meant}").err, "")
 
     def test_timestamps_begin_to_count_alone(self):
         self.fill("t", days=(30, 20, 0))
@@ -108,7 +114,8 @@ class Alter(harness.TestCase):
 
         self.do("produce t --partition 0 --transactional-id x", data=b"a\nb\n")
         self.do("produce t --partition 1", data=b"c\n")
-        self.refused("t", "-c cleanup.policy=compact,delete -c retention.ms=1d", "up to 3 without a key")
+        shown = self.refused("t", "-c cleanup.policy=compact,delete -c retention.ms=1d", "up to 3 without a key")
+        self.assertNotIn("unit", shown)
         self.do("topic alter t -c cleanup.policy=compact -y")
 
 
