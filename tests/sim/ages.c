@@ -37,6 +37,7 @@ static struct write {
     int64_t offset;
     int64_t sent_us;   /* it cannot have arrived earlier */
     int64_t counts_us; /* the latest time from which the cluster may count its age */
+    int64_t marked_us; /* 0, or the end of a pause, before which it cannot get a right mark */
     int64_t commit_us; /* its group cannot have committed earlier */
     bool has_no_time;  /* its timestamp is before 1973, so storage reports when it has got it */
 } writes[WRITES_MAX];
@@ -213,7 +214,7 @@ static void reboot(struct sim *sim, int32_t count, int64_t us)
     /* Records whose marks are lost get new ones, when the nodes have opened their logs. */
     sim_expect(sim, sim_nodes_serve, WAIT_US, "a node does not start");
     for (int i = 0; i < write_count; i++) {
-        if (writes[i].counts_us > cut_us - NOTED_US) {
+        if (MAX(writes[i].counts_us, writes[i].marked_us) > cut_us - NOTED_US) {
             writes[i].counts_us = now_us(sim) + 2 * SECOND_US;
         }
     }
@@ -239,9 +240,18 @@ static void boot_behind(struct sim *sim, int32_t count)
 
 static void boot_ahead(struct sim *sim, int32_t count)
 {
+    int64_t cut_us = now_us(sim);
+
     reboot(sim, count, 365 * DAY_US);
     run(sim, (int64_t)sim_random(sim, PAUSE_US / 2));
     clocks_set(sim, count, 0);
+
+    /* The marks that replace the lost ones are a year ahead, until the correction is trusted. */
+    for (int i = 0; i < write_count; i++) {
+        if (writes[i].counts_us > cut_us) {
+            writes[i].marked_us = now_us(sim) + PAUSE_US;
+        }
+    }
 }
 
 /* Move the partition to the two machines that do not have it. */
