@@ -60,7 +60,9 @@ class Large(harness.TestCase):
         for codec in ("none", "gzip", "snappy", "lz4", "zstd"):
             with self.subTest(codec=codec):
                 self.cli(node, "topic", "create", "--name", codec)
-                self.cli(node, "produce", "--topic", codec, "--file", self.file, "--compression", codec, timeout=900)
+                # With a delimiter, the byte order marks and CRs of the files stay.
+                options = ["--file", self.file, "--delimiter", "\\n", "--compression", codec]
+                self.cli(node, "produce", "--topic", codec, *options, timeout=900)
                 node.kill()
                 node.start()
                 self.assertEqual(self.consumed(node, codec), (self.digest, self.size))
