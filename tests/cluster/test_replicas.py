@@ -242,9 +242,9 @@ class Replicas(LoadCase):
         found = self.cli(cluster.servers, "consume", "big", "--from", "beginning", "--until-end").out_bytes
         self.assertTrue(found.splitlines() == records)
 
-    def spoil(self, spoil, failure=None):
+    def spoil(self, spoil, failure=None, config=()):
         """The files of a replica are changed while its node is down. What is missing is copied again."""
-        cluster, load = self.loaded()
+        cluster, load = self.loaded(*config)
         node = cluster.leader("t", 0)
         node.kill()
         spoil(node)
@@ -253,16 +253,19 @@ class Replicas(LoadCase):
             self.visible(node, failure)
         self.settle(cluster, load)
 
-    def test_damaged(self):
-        def flip(node):
-            path = node.segments("t", 0)[-1]
-            with open(path, "r+b") as file:
-                file.seek(os.path.getsize(path) // 2)
-                data = file.read(100)
-                file.seek(-len(data), os.SEEK_CUR)
-                file.write(bytes(byte ^ 0xFF for byte in data))
+    def flip(self, node):
+        path = node.segments("t", 0)[-1]
+        with open(path, "r+b") as file:
+            file.seek(os.path.getsize(path) // 2)
+            data = file.read(100)
+            file.seek(-len(data), os.SEEK_CUR)
+            file.write(bytes(byte ^ 0xFF for byte in data))
 
-        self.spoil(flip, "the newest segment of a replica was damaged")
+    def test_damaged(self):
+        self.spoil(self.flip, "the newest segment of a replica was damaged", ["--config", "flush.policy=onroll"])
+
+    def test_damaged_where_the_journal_may_have_a_copy(self):
+        self.spoil(self.flip)
 
     def test_missing(self):
         self.spoil(lambda node: shutil.rmtree(node.partition_dir("t", 0)))
