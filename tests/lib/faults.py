@@ -275,7 +275,8 @@ class Faults:
         old.wipe()
 
 
-KINDS = [name for name in vars(Faults) if not name.startswith("_") and name != "whole"]
+# Only a policy that syncs survives lose_all_power, so it is not drawn like the others.
+KINDS = [name for name in vars(Faults) if not name.startswith("_") and name not in ("whole", "lose_all_power")]
 
 
 # Nodes look for damage soon, and often. What they say to each other passes a proxy in this process, which is late on a

@@ -50,6 +50,7 @@ class Machine:
         os.makedirs(self.node.data_dir, exist_ok=True)
         if self.layer:
             self.before = powerloss.read_tree(self.node.data_dir)
+            powerloss.clear_journal(self.layer.journal)
 
     def _resize(self, size):
         command = ["mount", "-o", f"remount,size={size}", self.disk]
@@ -69,10 +70,10 @@ class Machine:
     def lose_power(self, rng):
         """What an earlier process had written counts as synced; of what this one wrote, any part that was not may be
         gone."""
-        records = powerloss.read_journal(self.layer.journal)
-        disk, wrong = powerloss.settle(records, self.before, self.node.data_dir)
-        assert not wrong, f"the journal differs from the folder: {wrong}"
-        powerloss.write_tree(disk.crash(rng), self.node.data_dir)
+        if records := powerloss.read_journal(self.layer.journal):
+            disk, wrong = powerloss.settle(records, self.before, self.node.data_dir)
+            assert not wrong, f"the journal differs from the folder: {wrong}"
+            powerloss.write_tree(disk.crash(rng), self.node.data_dir)
         with open(self.layer.boot_id, "w", encoding="ascii") as file:
             file.write(f"{uuid.UUID(int=rng.getrandbits(128))}\n")
 

@@ -35,6 +35,12 @@ class Record:
         return f"#{self.number} op {self.op} id {self.id} other {self.other} pos {self.pos} {self.name}->{self.name2} {len(self.data)} bytes = {self.result if self.done else '?'}"
 
 
+def clear_journal(path):
+    """A process that is killed before it has loaded the layer would leave the records of the one before it."""
+    with open(path, "r+b") as file:
+        file.write(_HEADER.pack(_MAGIC, 0, _HEADER.size, 0))
+
+
 def read_journal(path):
     """All records of a run, oldest first."""
     with open(path, "rb") as file:
