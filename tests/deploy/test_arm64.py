@@ -9,6 +9,7 @@ barrier.
 import glob
 import json
 import os
+import shlex
 import shutil
 import subprocess
 import unittest
@@ -82,6 +83,14 @@ class Arm64(harness.TestCase):
         )
         containers.sh("ninja", "--quiet", "-C", BUILD, "programs")
 
+    def emulate(self, program):
+        """The emulator does not follow an exec, so a script takes the place of a program that a test starts."""
+        os.rename(program, f"{program}.arm64")
+        self.addCleanup(os.rename, f"{program}.arm64", program)
+        with open(program, "w", encoding="utf-8") as script:
+            script.write(f'#!/bin/sh\nexec {shlex.join([shutil.which(QEMU[0]), *QEMU[1:]])} "$0.arm64" "$@"\n')
+        os.chmod(program, 0o755)
+
     def test_unit_tests(self):
         # test_storage_mmap_crash forks for each of its many crashes, which takes too long in the emulator.
         ctest = [
@@ -100,6 +109,7 @@ class Arm64(harness.TestCase):
         names = [test["name"] for test in json.loads(subprocess.check_output([*ctest, "--show-only=json-v1"]))["tests"]]
         self.assertGreater(len(names), 100)
         containers.sh("ninja", "--quiet", "-C", BUILD, *names)
+        self.emulate(f"{BUILD}/lib/streamit/serde_worker")
         containers.sh(*ctest, "-j", os.cpu_count(), "--output-on-failure")
 
     def test_round_trip(self):
