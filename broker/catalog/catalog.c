@@ -209,7 +209,7 @@ static int unknown_topic(struct sti_err *err)
 
 /* True if the replicas of `draft` sync their records, and those of `topic` may not have. */
 static bool begins_syncs(const struct catalog_image *image, const struct catalog_topic *topic,
-                         const struct catalog_topic *draft)
+                         const struct catalog_topic *draft, bool stays_durable)
 {
     bool default_syncs = catalog_default_syncs(image);
     if (!catalog_replicas_sync(draft, default_syncs)) {
@@ -219,25 +219,28 @@ static bool begins_syncs(const struct catalog_image *image, const struct catalog
         return true;
     }
 
-    /* The default yields on storage that cannot sync, and the cluster state does not say which
-     * storage can. */
+    /* The default yields on storage that cannot sync, and only the command says which storage
+     * can. */
     const char *from = catalog_setting(topic, "storage", NULL);
     const char *to = catalog_setting(draft, "storage", NULL);
     bool moves = from == NULL || to == NULL ? from != to : strcmp(from, to) != 0;
-    return moves && !catalog_syncs_commits(topic);
+    return moves && !stays_durable && !catalog_syncs_commits(topic);
 }
 
 /* Update the partitions of a draft, whose settings may differ from those of `topic`. */
 static void draft_reapply_rules(const struct catalog_image *image,
-                                const struct catalog_topic *topic, struct catalog_topic *draft)
+                                const struct catalog_topic *topic, struct catalog_topic *draft,
+                                bool stays_durable)
 {
     struct catalog_partition *all = (struct catalog_partition *)(uintptr_t)draft->partitions;
-    bool begins = begins_syncs(image, topic, draft);
+    bool begins = begins_syncs(image, topic, draft, stays_durable);
+    bool takes_reports = catalog_level_finalized(image, CATALOG_LEVEL_DEFAULT_SYNCS);
     bool bans_unclean = catalog_allows_unclean(topic) && !catalog_allows_unclean(draft);
 
     for (int32_t i = 0; i < draft->partition_count; i++) {
         const struct catalog_partition previous = all[i];
-        if (begins && i < topic->partition_count) {
+        bool is_marked = begins && i < topic->partition_count;
+        if (is_marked) {
             /* The records that were acknowledged so far may be only in the page cache. */
             all[i].unsynced = catalog_replica_mask(all[i].replica_count);
         }
@@ -249,8 +252,9 @@ static void draft_reapply_rules(const struct catalog_image *image,
             all[i].min_insync = catalog_min_insync_of(draft, &all[i]);
         }
 
-        /* A new partition epoch rejects an unclean election that was proposed before the ban. */
-        bool forbidden = previous.leader < 0 && bans_unclean;
+        /* A new partition epoch rejects an unclean election that was proposed before the ban, and
+         * the report of a sync from before the mark. */
+        bool forbidden = (previous.leader < 0 && bans_unclean) || (is_marked && takes_reports);
         if (forbidden || catalog_partition_differs(&previous, &all[i])) {
             all[i].epoch++;
         }
@@ -274,7 +278,7 @@ static int topic_alter(struct catalog_image *next, const struct catalog_topic *t
     int rc = catalog_check_tiering(next, &draft, err);
     if (rc == STI_OK) {
         draft_elect(next, &draft, topic->partition_count);
-        draft_reapply_rules(next, topic, &draft);
+        draft_reapply_rules(next, topic, &draft, c->stays_durable);
         catalog_draft_remotes(next, &draft, topic->partition_count, &remotes);
         catalog_image_put(next, topic, &draft);
     }
@@ -373,10 +377,11 @@ static void defaults_alter(struct catalog_image *next, Streamit__Internal__Setti
 static int apply_defaults(const struct catalog_image *image, struct catalog_image *next,
                           const Streamit__Internal__AlterTopic *c, struct sti_err *err)
 {
-    const Streamit__Internal__AlterTopic none = STREAMIT__INTERNAL__ALTER_TOPIC__INIT;
+    Streamit__Internal__AlterTopic none = STREAMIT__INTERNAL__ALTER_TOPIC__INIT;
     struct catalog_cursor at = {0};
     const struct catalog_topic *topic;
 
+    none.stays_durable = c->stays_durable;
     int rc = expected_check(next->defaults, c, err);
     if (rc != STI_OK) {
         return rc;

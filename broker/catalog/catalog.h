@@ -134,7 +134,11 @@ struct catalog_alter {
     /* The verdict is also STI_E_STALE_EPOCH if the topic has more partitions. 0: no limit. */
     int32_t paid_partitions;
     struct catalog_limits limits;
+    bool stays_durable; /* the storage changes, and both the old and the new one can sync */
 };
+
+/* The replicas that may end their mark `unsynced` now: the leader, and after it the others. */
+uint32_t catalog_next_to_sync(const struct catalog_partition *p);
 
 /* Add partitions to a topic, or change settings. */
 uint8_t *catalog_encode_alter(const struct catalog_alter *alter, size_t *len);
@@ -162,7 +166,6 @@ struct catalog_isr {
     uint32_t count;
     const int32_t *lost; /* nodes that leave the ISR because they lack acknowledged records */
     uint32_t lost_count;
-    bool unsynced; /* the leader does not wait for syncs */
 };
 
 /* Change the ISR of partitions. The verdict comes from the first change that is refused; the other
@@ -184,6 +187,7 @@ struct catalog_report {
     int32_t node;
     uint64_t incarnation;
     enum catalog_replica_state state;
+    bool keeps_syncing; /* only for catalog_encode_synced: it ends the mark `unsynced` */
 };
 
 /* Returns the state that a replica reports in order to stop being electable, as after an I/O error.
@@ -197,9 +201,9 @@ enum catalog_replica_state catalog_failure_state(const struct catalog_image *ima
                                                  bool corrupt);
 /* Report that a replica is behind, doubtful, unwritable or lost. */
 uint8_t *catalog_encode_report(const struct catalog_report *report, size_t *len);
-/* Report that replicas in catalog_partition.syncing have synced their logs. Each sync must have
- * begun in the partition epoch of its report; `state` is not used. The verdict comes from the first
- * report that is refused; the others are still applied. */
+/* Report that replicas in catalog_partition.syncing or catalog_next_to_sync have synced their logs.
+ * Each sync must have begun in the partition epoch of its report; `state` is not used. The verdict
+ * comes from the first report that is refused; the others are still applied. */
 uint8_t *catalog_encode_synced(const struct catalog_report *reports, uint32_t count, size_t *len);
 
 enum catalog_node_end {

@@ -234,6 +234,7 @@ uint8_t *catalog_encode_alter(const struct catalog_alter *alter, size_t *len)
     m.replicas = numbers(alter->replicas);
     m.limits = limits_message(&alter->limits, &limits);
     m.paid_partitions = alter->paid_partitions;
+    m.stays_durable = alter->stays_durable;
     m.n_expected = alter->expected_count;
     m.expected = catalog_settings_to_proto(alter->expected, alter->expected_count);
 
@@ -305,7 +306,6 @@ uint8_t *catalog_encode_isr(const struct catalog_isr *changes, uint32_t count, s
         entry->n_incarnations = changes[i].incarnations == NULL ? 0 : changes[i].count;
         entry->incarnations = (uint64_t *)(uintptr_t)changes[i].incarnations;
         entry->n_lost = changes[i].lost_count;
-        entry->unsynced = changes[i].unsynced;
         entry->lost = numbers(changes[i].lost);
     }
 
@@ -324,6 +324,7 @@ static Streamit__Internal__ReportReplica report_message(const struct catalog_rep
     m.node_id = report->node;
     m.incarnation = report->incarnation;
     m.state = (Streamit__Internal__ReplicaState)report->state;
+    m.keeps_syncing = report->keeps_syncing;
     return m;
 }
 

@@ -30,7 +30,10 @@
  * After a power failure, a replica stays in its set only if it has synced every acknowledged record.
  * That holds if the topic stores flush.policy=commit, or has no stored policy while every node has
  * registered `commit` as its default. When either begins to hold, the replicas are marked as
- * `unsynced`, each until it next joins the ISR.
+ * `unsynced`. The leader ends its mark first: it begins to wait for syncs, syncs its log, and reports
+ * that. A sync that a follower begins afterwards covers all that was acknowledged without one, and
+ * its report ends its own mark. Below CATALOG_LEVEL_DEFAULT_SYNCS, a mark ends when its replica joins
+ * the ISR.
  *
  * A move drops replicas in two steps. First the replicas that stay must be in sync. Then each of
  * them must report that it has synced its log (partition/move_sync.c), because those that are
@@ -123,7 +126,7 @@ static bool unsynced_change(void *ctx, const struct catalog_image *image,
     (void)image;
     (void)topic;
 
-    /* A new partition epoch rejects an ISR from a leader that has not waited for syncs. */
+    /* A new partition epoch rejects the report of a sync from before this mark. */
     p->unsynced = catalog_replica_mask(p->replica_count);
     return true;
 }
@@ -142,6 +145,20 @@ void catalog_begin_default_syncs(const struct catalog_image *image, struct catal
             catalog_change_topic(next, topic, -1, unsynced_change, NULL);
         }
     }
+}
+
+static bool leader_is_unsynced(const struct catalog_partition *p)
+{
+    int leader = catalog_replica_index(p, p->leader);
+    return leader >= 0 && (p->unsynced & bit(leader)) != 0;
+}
+
+uint32_t catalog_next_to_sync(const struct catalog_partition *p)
+{
+    if (leader_is_unsynced(p)) {
+        return bit(catalog_replica_index(p, p->leader));
+    }
+    return p->leader >= 0 ? p->unsynced & p->isr : 0;
 }
 
 bool catalog_allows_unclean(const struct catalog_topic *topic)
@@ -434,6 +451,11 @@ void catalog_finish_change(const struct catalog_image *image, const struct catal
         p->eligible = p->may_lack_records = 0;
     }
     p->restarted &= p->isr | p->eligible;
+
+    /* Such a leader may not wait for syncs, for example because its replica is still in memory. */
+    if (leader_is_unsynced(p) && catalog_level_finalized(image, CATALOG_LEVEL_DEFAULT_SYNCS)) {
+        p->unsynced = catalog_replica_mask(p->replica_count);
+    }
 }
 
 /* ---- spreading a failover ------------------------------------------------------------------- */
@@ -567,11 +589,9 @@ static bool isr_change(void *ctx, const struct catalog_image *image, struct cata
     const struct catalog_rules rules = catalog_rules_of(topic, p);
     uint32_t leaving = p->isr & ~change->isr;
 
-    /* With flush.policy=commit, a replica joins the ISR only after it has synced its log. But a
-     * leader whose replica has not yet moved out of memory waits for no sync. */
-    bool waits_for_syncs =
-        !change->entry->unsynced || !catalog_level_finalized(image, CATALOG_LEVEL_DEFAULT_SYNCS);
-    if (waits_for_syncs) {
+    /* With flush.policy=commit, a replica joins the ISR only after it has synced its log. With
+     * the default, it may be in memory, so only its own report counts. */
+    if (!catalog_level_finalized(image, CATALOG_LEVEL_DEFAULT_SYNCS)) {
         p->unsynced &= ~(change->isr & ~p->isr);
     }
     p->isr = change->isr;
@@ -755,6 +775,10 @@ static bool synced_change(void *ctx, const struct catalog_image *image, struct c
     const Streamit__Internal__ReportReplica *c = ctx;
     uint32_t own = bit(catalog_replica_index(p, c->node_id));
     bool is_last = p->syncing == own;
+
+    if (c->keeps_syncing) {
+        p->unsynced &= ~(own & catalog_next_to_sync(p));
+    }
 
     p->syncing &= ~own;
     if (is_last) {

@@ -459,5 +459,8 @@ void broker_replication_notify(struct broker_partition *part)
         struct sti_replication_role role = broker_replication_role(part);
         broker_replication(part->broker)->role(part->repl, &role);
         broker_acks_resolve(part);
+        if (role.durable_ends) {
+            broker_move_sync_if_marked(part);
+        }
     }
 }

@@ -17,7 +17,6 @@ struct broker_isr_change {
     struct sti_isr_change *op;     /* borrowed from the plugin until `done` */
     struct broker_partition *part; /* holds a reference */
     int32_t leader_epoch;
-    bool unsynced;
 };
 
 /* Validate a change. The proposed ISR may take effect at any time from now on, so it counts for
@@ -43,7 +42,6 @@ static int change_begin(struct broker_partition *part, const struct sti_isr_chan
     }
 
     change->leader_epoch = role->leader_epoch;
-    change->unsynced = !atomic_load(&part->live.acks_need_sync);
     pthread_mutex_unlock(&part->mu);
     return rc;
 }
@@ -123,8 +121,7 @@ static uint8_t *changes_encode(struct list *changes, uint32_t count, size_t *len
                                         .incarnations = c->op->incarnations,
                                         .count = c->op->isr_count,
                                         .lost = c->op->lost,
-                                        .lost_count = c->op->lost_count,
-                                        .unsynced = c->unsynced};
+                                        .lost_count = c->op->lost_count};
     }
 
     uint8_t *command = catalog_encode_isr(entries, count, len);

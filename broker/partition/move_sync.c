@@ -5,6 +5,9 @@
  * has all acknowledged records, so one sync is enough, and appends go on meanwhile. A report counts
  * only in the partition epoch in which its sync began.
  *
+ * The same report ends the mark `unsynced` of a replica whose topic has begun to sync its records.
+ * With that mark, a power failure of all nodes would count as a loss, and abort transactions.
+ *
  * The watchdog does not time these syncs. A first sync may be long, and delays only the move.
  */
 #include <stdlib.h>
@@ -20,7 +23,8 @@ struct move_sync {
     struct broker_partition *part; /* holds a reference */
     struct broker_log *log;        /* holds a reference until the sync has ended */
     int32_t partition_epoch;
-    bool reports; /* a move waits for it */
+    bool reports; /* a move waits for it, or it ends the mark */
+    bool ends_mark;
 };
 
 /* Free a sync, and arrange the next one if it has failed or a new role needs one. */
@@ -31,6 +35,7 @@ static void move_sync_end(struct move_sync *sync, int status)
     pthread_mutex_lock(&part->mu);
     bool has_new_role = part->role->partition_epoch != sync->partition_epoch;
     bool retries = status != STI_OK && sync->reports && !has_new_role && !broker_is_closing(part);
+    bool needs_another = has_new_role || part->move_sync.due;
     part->move_sync.running = false;
     if (retries) {
         part->move_sync.due = true;
@@ -38,7 +43,7 @@ static void move_sync_end(struct move_sync *sync, int status)
     }
     pthread_mutex_unlock(&part->mu);
 
-    if (has_new_role) {
+    if (needs_another) {
         broker_move_sync_if_due(part);
     }
     free(sync);
@@ -58,7 +63,8 @@ static uint8_t *reports_encode(struct list *syncs, uint32_t count, size_t *len)
                                             .partition = sync->part->index,
                                             .partition_epoch = sync->partition_epoch,
                                             .node = self->node_id,
-                                            .incarnation = self->incarnation};
+                                            .incarnation = self->incarnation,
+                                            .keeps_syncing = sync->ends_mark};
     }
 
     uint8_t *command = catalog_encode_synced(reports, count, len);
@@ -98,7 +104,7 @@ static void sync_done(struct sti_storage_sync *op, int status, const struct sti_
     fair_queue_leave(&part->broker->partitions->syncing, sync->fair_task.client_key);
     if (status != STI_OK) {
         sti_log(part->broker->host, STI_LOG_WARN, "reassignment_sync_failed",
-                "this replica could not be synced, so its move cannot end; the node tries again",
+                "this replica could not be synced, so no move of it can end; the node tries again",
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
                 STI_F_STR("code", sti_status_name(status)));
     }
@@ -156,7 +162,8 @@ void broker_move_sync_if_due(struct broker_partition *part)
             .part = part,
             .log = broker_log_ref(part->log),
             .partition_epoch = part->role->partition_epoch,
-            .reports = part->move_sync.awaited};
+            .reports = part->move_sync.awaited || part->move_sync.ends_mark,
+            .ends_mark = part->move_sync.ends_mark};
 
         part->move_sync.due = false;
         part->move_sync.running = true;
@@ -166,4 +173,30 @@ void broker_move_sync_if_due(struct broker_partition *part)
         part->broker->partitions->callbacks->schedule_recovery(part->broker);
     }
     pthread_mutex_unlock(&part->mu);
+}
+
+void broker_move_sync_if_marked(struct broker_partition *part)
+{
+    STI_ASSERT_ON_STRAND(&part->strand);
+    if (!part->move_sync.is_marked || !part->broker->clustered) {
+        return;
+    }
+
+    const struct catalog_image *image = catalog_get(part->broker->catalog);
+    bool may_report = catalog_level_finalized(image, CATALOG_LEVEL_DEFAULT_SYNCS);
+    catalog_unref(image);
+
+    /* A replica that may move to memory would stop syncing. New settings and a move call again. */
+    pthread_mutex_lock(&part->mu);
+    bool stays =
+        broker_is_durable(&part->storage) && !broker_must_move(part) && !part->config.posted;
+    bool begins = may_report && stays && !part->move_sync.ends_mark;
+    if (begins) {
+        part->move_sync.ends_mark = part->move_sync.due = true;
+    }
+    pthread_mutex_unlock(&part->mu);
+
+    if (begins) {
+        broker_move_sync_if_due(part);
+    }
 }

@@ -161,6 +161,7 @@ struct broker_role {
     uint32_t complete;  /* bit i: replicas[i] is in sync or eligible */
     uint32_t copying;   /* bit i: a move has added replicas[i], and it is not in sync */
     uint32_t syncing;   /* bit i: a move waits for a sync of replicas[i] */
+    uint32_t unsynced;  /* bit i: replicas[i] may end its mark now; see catalog_next_to_sync */
     uint32_t remaining; /* while a move waits for any sync: the ISR after it; otherwise 0 */
     uint32_t replica_count, isr_count;
     const int32_t *isr; /* points behind `replicas`, into the same allocation */
@@ -276,10 +277,12 @@ struct broker_partition {
         bool syncing;                      /* a sync for transactional batches is in progress */
     } acks;
 
-    struct {          /* move_sync.c */
-        bool awaited; /* the role asks for a sync and its report */
-        bool due;     /* no sync has begun for this role, or the last attempt has failed */
-        bool running; /* a sync or its report is in progress */
+    struct {            /* move_sync.c */
+        bool awaited;   /* the role asks for a sync and its report */
+        bool is_marked; /* the role lets a sync and its report end the mark `unsynced` */
+        bool ends_mark; /* and the replica acknowledges only synced records */
+        bool due;       /* no sync has begun for this role, or the last attempt has failed */
+        bool running;   /* a sync or its report is in progress */
     } move_sync;
 
     /* Only the named file or subfolder uses the fields of these: see FIELD_OWNERS in
@@ -443,6 +446,9 @@ void broker_partition_update_role(struct broker_partition *part, struct broker_r
 /* Sync the log and report that, if a move waits for it. If that is not possible yet, or fails, it
  * calls `schedule_recovery`. Any thread; it does not block. @locks takes part->mu */
 void broker_move_sync_if_due(struct broker_partition *part);
+/* Replication counts only synced records now. Sync the log and report that, if it ends the mark
+ * `unsynced`. @thread strand @locks takes part->mu */
+void broker_move_sync_if_marked(struct broker_partition *part);
 
 /* ---- reading the state ----------------------------------------------------------------------- */
 

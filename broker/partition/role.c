@@ -15,6 +15,7 @@
  */
 #include <stdlib.h>
 
+#include "broker/catalog/catalog.h"
 #include "broker/partition/internal.h"
 
 struct broker_role *broker_role_new(const struct catalog_partition *from)
@@ -30,6 +31,7 @@ struct broker_role *broker_role_new(const struct catalog_partition *from)
     role->complete = from->isr | from->eligible;
     role->copying = from->joining & ~role->complete;
     role->syncing = from->syncing;
+    role->unsynced = catalog_next_to_sync(from);
     role->remaining = from->syncing != 0 ? from->isr & catalog_replica_mask(from->target) : 0;
     role->replica_count = from->replica_count;
 
@@ -74,6 +76,8 @@ void broker_role_set(struct broker_partition *part, struct broker_role *role)
     bool has_joined = part->copying && part->electable;
     part->copying = (role->copying & own) != 0;
     part->move_sync.awaited = (role->syncing & own) != 0;
+    part->move_sync.is_marked = (role->unsynced & own) != 0;
+    part->move_sync.ends_mark = false;
     part->move_sync.due = part->move_sync.awaited || has_joined;
 }
 

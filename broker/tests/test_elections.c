@@ -18,10 +18,10 @@ struct world {
     struct catalog catalog;
     uint64_t index;
     uint64_t incarnations[NODES]; /* of the processes, 0: none was started */
-    bool syncs[NODES];    /* what the next registration says about the default flush.policy */
-    bool empty_unlisted;  /* likewise */
-    bool leader_unsynced; /* what the next change of the ISR says */
-    uint32_t level;       /* that the nodes support; 0: CATALOG_LEVEL */
+    bool syncs[NODES];   /* what the next registration says about the default flush.policy */
+    bool empty_unlisted; /* likewise */
+    bool stays_durable;  /* what the next alteration says */
+    uint32_t level;      /* that the nodes support; 0: CATALOG_LEVEL */
     char text[128];
 };
 
@@ -101,8 +101,7 @@ static int isr_of(struct world *w, const int32_t *nodes, const uint64_t *incarna
                                     .incarnations = incarnations,
                                     .count = count,
                                     .lost = &lost,
-                                    .lost_count = lost > 0 ? 1 : 0,
-                                    .unsynced = w->leader_unsynced};
+                                    .lost_count = lost > 0 ? 1 : 0};
     size_t len;
     uint8_t *command = catalog_encode_isr(&row, 1, &len);
     return apply(w, command, len);
@@ -153,7 +152,8 @@ static int move_to(struct world *w, const int32_t *replicas, uint32_t count)
 static int set(struct world *w, const char *key, const char *value)
 {
     const struct catalog_setting row = {.key = key, .value = value};
-    const struct catalog_alter alter = {.id = topic_id, .settings = &row, .setting_count = 1};
+    const struct catalog_alter alter = {
+        .id = topic_id, .settings = &row, .setting_count = 1, .stays_durable = w->stays_durable};
     size_t len;
     uint8_t *command = catalog_encode_alter(&alter, &len);
     return apply(w, command, len);
@@ -416,8 +416,28 @@ static void rejoin(struct world *w)
     assert_int_equal(ISR(w, 0, 1, 2, 3), STI_OK);
 }
 
+static int keeps_syncing(struct world *w, int32_t id, int32_t partition_epoch)
+{
+    const struct catalog_report row = {.id = topic_id,
+                                       .partition_epoch = partition_epoch,
+                                       .node = id,
+                                       .incarnation = w->incarnations[id],
+                                       .keeps_syncing = true};
+    size_t len;
+    uint8_t *command = catalog_encode_synced(&row, 1, &len);
+    return apply(w, command, len);
+}
+
+/* The nodes report a sync, the leader first. */
+static void sync_all(struct world *w)
+{
+    for (int32_t id = 1; id <= 3; id++) {
+        assert_int_equal(keeps_syncing(w, id, part(w)->epoch), STI_OK);
+    }
+}
+
 /* True if node 3 still counts as complete after a power failure. Afterwards it joins the ISR
- * again, under a leader that waits for no sync. */
+ * again. */
 static bool is_trusted(struct world *w)
 {
     change(w, 2, CATALOG_FENCE);
@@ -428,9 +448,7 @@ static bool is_trusted(struct world *w)
     }
 
     change(w, 2, CATALOG_UNFENCE);
-    w->leader_unsynced = true;
     assert_int_equal(ISR(w, 0, 1, 2, 3), STI_OK);
-    w->leader_unsynced = false;
     return trusted;
 }
 
@@ -458,7 +476,7 @@ static void test_the_default_is_not_trusted_before_its_level(void **state_at)
     /* The records so far may have been acknowledged before their sync. */
     finalize_default_syncs(w);
     assert_false(is_trusted(w));
-    rejoin(w);
+    sync_all(w);
     assert_true(is_trusted(w));
 }
 
@@ -489,13 +507,13 @@ static void test_one_node_with_another_default_ends_the_trust(void **state_at)
     rejoin(w);
     assert_false(is_trusted(w));
 
-    /* An ISR that a leader has proposed before it waits for syncs again is refused. */
+    /* A report from before the leader waits for syncs again is refused. */
     int32_t epoch = part(w)->epoch;
     w->syncs[4] = true;
     restart(w, 4, CATALOG_END_STOPPED);
     assert_int_equal(part(w)->epoch, epoch + 1);
     assert_false(is_trusted(w));
-    rejoin(w);
+    sync_all(w);
     assert_true(is_trusted(w));
 }
 
@@ -506,7 +524,7 @@ static void test_a_topic_with_onroll_is_not_trusted(void **state_at)
 
     assert_int_equal(set(w, "flush.policy", NULL), STI_OK);
     assert_false(is_trusted(w));
-    rejoin(w);
+    sync_all(w);
     assert_true(is_trusted(w));
 }
 
@@ -517,9 +535,38 @@ static void test_a_change_of_storage_ends_the_trust(void **state_at)
 
     assert_int_equal(set(w, "storage", "storage_mmap"), STI_OK);
     assert_false(is_trusted(w));
-    assert_false(is_trusted(w)); /* it has joined under a leader that is still in memory */
-    rejoin(w);
+    assert_false(is_trusted(w)); /* it may have joined under a leader that is still in memory */
+    sync_all(w);
     assert_true(is_trusted(w));
+
+    w->stays_durable = true;
+    assert_int_equal(set(w, "storage", "disk2"), STI_OK);
+    assert_true(is_trusted(w));
+}
+
+static void test_the_trust_begins_with_the_leader(void **state_at)
+{
+    struct world *w = begin_with_defaults(state_at, "flush.policy", "onroll");
+    assert_int_equal(set(w, "flush.policy", NULL), STI_OK);
+
+    /* The leader may acknowledge more without a sync, until it has reported. */
+    assert_int_equal(keeps_syncing(w, 2, part(w)->epoch), STI_OK);
+    assert_int_equal(part(w)->unsynced, 7);
+
+    /* Its report does not count for a later change. */
+    int32_t epoch = part(w)->epoch;
+    assert_int_equal(set(w, "flush.policy", "onroll"), STI_OK);
+    assert_int_equal(set(w, "flush.policy", NULL), STI_OK);
+    assert_int_equal(keeps_syncing(w, 1, epoch), STI_E_STALE_EPOCH);
+
+    assert_int_equal(keeps_syncing(w, 1, part(w)->epoch), STI_OK);
+    assert_int_equal(keeps_syncing(w, 3, part(w)->epoch), STI_OK);
+    assert_int_equal(part(w)->unsynced, 2);
+
+    /* The next leader has not reported. */
+    change(w, 1, CATALOG_FENCE);
+    assert_int_equal(part(w)->leader, 2);
+    assert_int_equal(part(w)->unsynced, 7);
 }
 
 static void test_unlisted_topics_in_memory_are_not_trusted(void **state_at)
@@ -1481,6 +1528,7 @@ int main(void)
         TEST(one_node_with_another_default_ends_the_trust),
         TEST(a_topic_with_onroll_is_not_trusted),
         TEST(a_change_of_storage_ends_the_trust),
+        TEST(the_trust_begins_with_the_leader),
         TEST(unlisted_topics_in_memory_are_not_trusted),
         TEST(new_disk),
         TEST(id_in_use),

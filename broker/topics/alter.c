@@ -16,6 +16,7 @@ struct target {
     int32_t replication;
     uint32_t min_insync;
     struct catalog_limits limits;
+    bool stays_durable; /* see catalog_alter */
 };
 
 /* Returns the settings that a topic would have after `changes`. The caller frees them. */
@@ -77,6 +78,27 @@ static int move_check(struct broker *broker, const struct sti_topic_change *call
                      to);
 }
 
+/* True if the storage of these values can sync, here and on each node that has reported it. */
+static bool can_sync(struct broker *broker, struct topic_config values)
+{
+    struct sti_err err;
+
+    values.must_sync = true;
+    return broker_topic_engines_check(broker, &values, NULL, &err) == STI_OK;
+}
+
+/* True if `draft` has another storage than `topic`, and both can sync. */
+static bool stays_durable(struct broker *broker, const struct catalog_topic *topic,
+                          const struct catalog_topic *draft)
+{
+    struct topic_config before, values;
+
+    topic_config_of(broker->defaults, topic, &before);
+    topic_config_of(broker->defaults, draft, &values);
+    return strcmp(before.storage, values.storage) != 0 && can_sync(broker, before) &&
+           can_sync(broker, values);
+}
+
 /* The smallest number of replicas that a partition has, or will have after its reassignment. */
 static int32_t replicas_fewest(const struct catalog_topic *topic)
 {
@@ -94,7 +116,8 @@ static int32_t replicas_fewest(const struct catalog_topic *topic)
  * @locks admin_mu held */
 static int alter_check_storage(struct broker *broker, struct sti_topic_change *call,
                                const struct broker_settings *settings,
-                               const struct catalog_topic *catalog, struct sti_err *err)
+                               const struct catalog_topic *catalog, struct target *target,
+                               struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
     struct catalog_topic draft = draft_of(catalog);
@@ -122,6 +145,7 @@ static int alter_check_storage(struct broker *broker, struct sti_topic_change *c
 
     if (rc == STI_OK && strcmp(before.storage, values.storage) != 0) {
         rc = move_check(broker, call, values.storage, err);
+        target->stays_durable = stays_durable(broker, catalog, &draft);
     }
     if (rc == STI_OK && catalog->remotes == NULL) {
         rc = broker_topic_objects_check(broker->host, &values, err);
@@ -142,7 +166,8 @@ static int alter_check_storage(struct broker *broker, struct sti_topic_change *c
 /* Check that the new cluster defaults fit the storage of every topic. The error names the topic
  * only if the caller may describe it. */
 static int defaults_check_storage(struct broker *broker, const struct sti_topic_change *call,
-                                  const struct broker_settings *settings, struct sti_err *err)
+                                  const struct broker_settings *settings, struct target *target,
+                                  struct sti_err *err)
 {
     const struct catalog_image *image = catalog_get(broker->catalog);
     struct catalog_topic defaults = {.name = ""};
@@ -158,6 +183,10 @@ static int defaults_check_storage(struct broker *broker, const struct sti_topic_
     }
 
     defaults.settings = merged;
+    target->stays_durable =
+        stays_durable(broker, &(struct catalog_topic){.name = "", .defaults = image->defaults},
+                      &(struct catalog_topic){.name = "", .defaults = &defaults});
+
     while (rc == STI_OK) {
         const struct catalog_topic *topic = catalog_next(image, &at);
         if (topic == NULL) {
@@ -253,8 +282,9 @@ static int alter_check(struct broker *broker, struct sti_topic_change *call, con
 {
     int rc = STI_OK;
     if ((call->flags & STI_TOPIC_DEFAULTS) != 0) {
-        return broker_topic_set_error_part(call, STI_TOPIC_PART_CONFIG,
-                                           defaults_check_storage(broker, call, settings, err));
+        return broker_topic_set_error_part(
+            call, STI_TOPIC_PART_CONFIG,
+            defaults_check_storage(broker, call, settings, target, err));
     }
 
     pthread_mutex_lock(&broker->admin_mu);
@@ -278,7 +308,7 @@ static int alter_check(struct broker *broker, struct sti_topic_change *call, con
             rc = growth_check(broker, call, caller, catalog, target, err);
         }
         if (rc == STI_OK) {
-            rc = alter_check_storage(broker, call, settings, catalog, err);
+            rc = alter_check_storage(broker, call, settings, catalog, target, err);
         }
     }
     pthread_mutex_unlock(&broker->admin_mu);
@@ -308,7 +338,8 @@ static int alter_propose(struct broker *broker, struct sti_topic_change *call, c
                                   .expected = settings->bases,
                                   .expected_count = settings->base_count,
                                   .paid_partitions = target->paid,
-                                  .limits = target->limits};
+                                  .limits = target->limits,
+                                  .stays_durable = target->stays_durable};
     uint8_t *command = catalog_encode_alter(&alter, &len);
     const struct broker_quota_charge quota_charge = {caller, target->partitions + more};
     const struct broker_growth growth = {.partitions = more,

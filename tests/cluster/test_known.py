@@ -63,6 +63,7 @@ import unittest
 import faultfs
 import faults
 import harness
+import moves
 import record_batch
 from cluster_load import LoadCase
 
@@ -71,12 +72,14 @@ POWER = unittest.skipUnless(faultfs.available(), "no fault layer in this build")
 
 
 class Known(LoadCase):
-    def begin(self, policy="onroll", **kwargs):
+    def begin(self, policy="onroll", prepare=lambda node: None, **kwargs):
         """A cluster whose machines can be harmed, under load, with all replicas in sync. A policy of None is the
         default."""
         self.rng = random.Random(harness.seed())
         cluster = self.cluster(patient=False, proxied=True, **kwargs)
         faults.machines(self, cluster)
+        for node in cluster.nodes.values():
+            prepare(node)
         cluster.start(1, 2, 3)
 
         # The elections do not rely on the default for a topic that is older than the feature level.
@@ -173,6 +176,18 @@ class Known(LoadCase):
         self.assertEqual([node.id for node in first if "doubtful_leaders_elected" in node.log_text()], [])
         last.start(wait=False)
         self.end(cluster, load)
+
+    @POWER
+    def test_all_lose_power_after_a_change_of_storage(self):
+        """After an election that accepts a loss, leaders abort open transactions, also those that are committed."""
+        cluster, load, _ = self.begin(None, prepare=moves.add_disk)
+        nodes = cluster.running
+        self.assertIsNotNone(cluster.ask("topic", "alter", "t", "--config=storage=disk2"))
+        self.cut_power(*nodes)
+        for node in nodes:
+            node.start(wait=False)
+        self.end(cluster, load)
+        self.assertEqual([node.id for node in nodes if "doubtful_leaders_elected" in node.log_text()], [])
 
     @POWER
     def test_all_lose_power_during_a_failover(self):

@@ -12,7 +12,7 @@
 #include <unistd.h>
 
 #include "broker/broker_plugin.h"
-#include "broker/catalog/catalog.h"
+#include "broker/catalog/internal.h"
 #include "broker/common/broker.h"
 #include "broker/groups/groups.h"
 #include "broker/options.h"
@@ -483,6 +483,26 @@ uint32_t sim_node_voters(const struct sim_node *node)
     return count;
 }
 
+/* True if a power cut of all machines would count as a loss for a topic that syncs its records. */
+static bool has_unsynced(const struct broker *broker)
+{
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    bool may_report =
+        broker->clustered && catalog_level_finalized(image, CATALOG_LEVEL_DEFAULT_SYNCS);
+    struct catalog_cursor at = {0};
+    uint32_t marked = 0;
+
+    for (const struct catalog_topic *topic; (topic = catalog_next(image, &at)) != NULL;) {
+        bool syncs = may_report && catalog_replicas_sync(topic, catalog_default_syncs(image));
+        for (int32_t i = 0; syncs && i < topic->partition_count; i++) {
+            marked |= catalog_next_to_sync(&topic->partitions[i]);
+        }
+    }
+
+    catalog_unref(image);
+    return marked != 0;
+}
+
 const char *sim_nodes_problem(const struct sim *sim)
 {
     uint32_t voters =
@@ -495,6 +515,9 @@ const char *sim_nodes_problem(const struct sim *sim)
         }
         if (!sim_node_all_in_sync(node)) {
             return "a replica is not in sync";
+        }
+        if (has_unsynced(node->broker)) {
+            return "a replica has not reported that it is synced";
         }
         if (sim_disk_is_corrupt(node->disk)) {
             return "a log is not refetched";
