@@ -186,7 +186,8 @@ class Known(LoadCase):
         self.cut_power(*nodes)
         for node in nodes:
             node.start(wait=False)
-        self.end(cluster, load)
+        cluster.wait_in_sync("t")
+        self.assertEqual(load.finish(), [])
         self.assertEqual([node.id for node in nodes if "doubtful_leaders_elected" in node.log_text()], [])
 
     @POWER
