@@ -1408,6 +1408,16 @@ static void repair_and_check(unsigned *left)
     catalog_unref(image);
 }
 
+/* True if a move has copied all, but too few of the replicas that stay are in sync to end it. */
+static bool needs_its_source(int p)
+{
+    const struct catalog_partition *now = state_of(p);
+    uint32_t staying = now->isr & catalog_replica_mask(now->target);
+
+    return (now->joining & ~staying) == 0 && staying != now->isr &&
+           (uint32_t)__builtin_popcount(staying) < now->min_insync;
+}
+
 /* Nodes die and return, while reports and copies take any time. */
 static void test_random_clusters_come_to_rest(void **state)
 {
@@ -1447,7 +1457,8 @@ static void test_random_clusters_come_to_rest(void **state)
         assert_holds(w.last.waiting[CATALOG_WAITS_TURN].count == 0);
         for (int p = 0; p < w.count; p++) {
             assert_holds(racks_of(p) >= racks[p]);
-            assert_holds(state_of(p)->target == 0 || state_of(p)->leader < 0);
+            assert_holds(state_of(p)->target == 0 || state_of(p)->leader < 0 ||
+                         needs_its_source(p));
         }
     }
 }
