@@ -39,7 +39,7 @@ static bool header_add(struct records_post *post, const char *name, const char *
 /* True if a name is `word` in any case, or differs by one letter or by one swap. */
 static bool resembles(const char *name, const char *word)
 {
-    while (*name != '\0' && (*name | 0x20) == (*word | 0x20)) {
+    while (*name != '\0' && *word != '\0' && (*name | 0x20) == (*word | 0x20)) {
         name++;
         word++;
     }

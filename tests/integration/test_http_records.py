@@ -413,6 +413,7 @@ class Writes(RecordsCase):
 
         for path, status, cause in (
             ("t?kye=k", 400, '"kye"; this request takes key, partition'),
+            ("t?key%20=k", 400, '"key "; this request takes key, partition'),
             ("t?value_schema_id=1", 400, '"value_schema_id"; this request takes key, partition'),
             *((f"t?{name}=1", 400, name) for name in ("Key", "keys", "ky", "prtition", "partitoin", "parxition")),
             ("t?key=a&key=b", 400, "twice"),
