@@ -153,6 +153,14 @@ static bool leader_is_unsynced(const struct catalog_partition *p)
     return leader >= 0 && (p->unsynced & bit(leader)) != 0;
 }
 
+/* A marked leader may not wait for syncs, for example because its replica is still in memory. */
+static void spread_unsynced(const struct catalog_image *image, struct catalog_partition *p)
+{
+    if (leader_is_unsynced(p) && catalog_level_finalized(image, CATALOG_LEVEL_DEFAULT_SYNCS)) {
+        p->unsynced = catalog_replica_mask(p->replica_count);
+    }
+}
+
 uint32_t catalog_next_to_sync(const struct catalog_partition *p)
 {
     if (leader_is_unsynced(p)) {
@@ -451,11 +459,7 @@ void catalog_finish_change(const struct catalog_image *image, const struct catal
         p->eligible = p->may_lack_records = 0;
     }
     p->restarted &= p->isr | p->eligible;
-
-    /* Such a leader may not wait for syncs, for example because its replica is still in memory. */
-    if (leader_is_unsynced(p) && catalog_level_finalized(image, CATALOG_LEVEL_DEFAULT_SYNCS)) {
-        p->unsynced = catalog_replica_mask(p->replica_count);
-    }
+    spread_unsynced(image, p);
 }
 
 /* ---- spreading a failover ------------------------------------------------------------------- */
@@ -489,6 +493,7 @@ static bool elect_less_busy(struct catalog_image *next, const struct catalog_top
             (*from)--;
             (*to)++;
             p.leader = node->id;
+            spread_unsynced(next, &p);
             catalog_image_set(next, topic, index, &p);
             next->elections--; /* the first choice was counted already */
             return true;

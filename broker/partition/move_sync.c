@@ -178,19 +178,15 @@ void broker_move_sync_if_due(struct broker_partition *part)
 void broker_move_sync_if_marked(struct broker_partition *part)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
-    if (!part->move_sync.is_marked || !part->broker->clustered) {
+    if (!part->move_sync.is_marked || !atomic_load(&part->broker->partitions->may_end_marks)) {
         return;
     }
-
-    const struct catalog_image *image = catalog_get(part->broker->catalog);
-    bool may_report = catalog_level_finalized(image, CATALOG_LEVEL_DEFAULT_SYNCS);
-    catalog_unref(image);
 
     /* A replica that may move to memory would stop syncing. New settings and a move call again. */
     pthread_mutex_lock(&part->mu);
     bool stays =
         broker_is_durable(&part->storage) && !broker_must_move(part) && !part->config.posted;
-    bool begins = may_report && stays && !part->move_sync.ends_mark;
+    bool begins = stays && !part->move_sync.ends_mark;
     if (begins) {
         part->move_sync.ends_mark = part->move_sync.due = true;
     }

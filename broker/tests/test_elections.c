@@ -569,6 +569,26 @@ static void test_the_trust_begins_with_the_leader(void **state_at)
     assert_int_equal(part(w)->unsynced, 7);
 }
 
+/* The first choice has reported, but a failover is spread over both followers. */
+static void test_a_spread_failover_ends_the_trust_too(void **state_at)
+{
+    static const int32_t replicas[] = {1, 2, 3, 1, 2, 3};
+    const struct catalog_alter growth = {
+        .id = topic_id, .partitions = 3, .replicas = replicas, .replica_count = 6};
+    struct world *w = begin_with_defaults(state_at, "flush.policy", "onroll");
+    size_t len;
+
+    uint8_t *command = catalog_encode_alter(&growth, &len);
+    assert_int_equal(apply(w, command, len), STI_OK);
+    assert_int_equal(set(w, "flush.policy", NULL), STI_OK);
+    assert_int_equal(keeps_syncing(w, 1, part(w)->epoch), STI_OK);
+    assert_int_equal(keeps_syncing(w, 2, part(w)->epoch), STI_OK);
+
+    change(w, 1, CATALOG_FENCE);
+    assert_int_equal(part(w)->leader, 3);
+    assert_int_equal(part(w)->unsynced, 7);
+}
+
 static void test_unlisted_topics_in_memory_are_not_trusted(void **state_at)
 {
     struct world *w = begin_with_defaults(state_at, NULL, NULL);
@@ -1529,6 +1549,7 @@ int main(void)
         TEST(a_topic_with_onroll_is_not_trusted),
         TEST(a_change_of_storage_ends_the_trust),
         TEST(the_trust_begins_with_the_leader),
+        TEST(a_spread_failover_ends_the_trust_too),
         TEST(unlisted_topics_in_memory_are_not_trusted),
         TEST(new_disk),
         TEST(id_in_use),

@@ -509,6 +509,12 @@ static void topic_alter(struct broker *broker, const struct catalog_topic *befor
     struct topic_config values;
     struct broker_topic *topic = broker_topic_get(broker, after->name);
     int32_t old_count = topic->partition_count;
+    bool is_altered =
+        before->altered != after->altered || before->replication != after->replication;
+
+    if (is_altered) {
+        config_of(broker, after, &values);
+    }
 
     for (int32_t i = 0; i < old_count; i++) {
         const struct catalog_partition *previous = &before->partitions[i],
@@ -518,21 +524,19 @@ static void topic_alter(struct broker *broker, const struct catalog_topic *befor
         if (topic->partitions[i] != NULL && (before->remotes != NULL || after->remotes != NULL)) {
             broker_remote_update(topic->partitions[i], after);
         }
+
+        /* The settings decide whether a replica may end the mark `unsynced` in its new role. */
+        if (topic->partitions[i] != NULL && is_altered) {
+            broker_partition_update_config(topic->partitions[i], &values);
+        }
         if (previous->leader_epoch != current->leader_epoch || previous->epoch != current->epoch) {
             partition_alter(topic, after, i);
         }
     }
 
-    if (before->altered != after->altered || before->replication != after->replication) {
+    if (is_altered) {
         watchers_tell(broker, before);
         watchers_tell(broker, after);
-        config_of(broker, after, &values);
-
-        for (int32_t i = 0; i < old_count; i++) {
-            if (topic->partitions[i] != NULL) {
-                broker_partition_update_config(topic->partitions[i], &values);
-            }
-        }
 
         if (after->partition_count > old_count) {
             topic_extend(topic, after, has_backlog(broker, topic->client_key));
@@ -645,6 +649,10 @@ static void image_install(struct broker *broker, struct catalog_image *image)
     bool nodes_sync = catalog_nodes_sync(image);
     bool syncs_change = atomic_exchange(&broker->partitions->nodes_sync, nodes_sync) != nodes_sync;
     advise_on_syncs(broker, image);
+
+    bool ends_marks =
+        broker->clustered && catalog_level_finalized(image, CATALOG_LEVEL_DEFAULT_SYNCS);
+    syncs_change |= atomic_exchange(&broker->partitions->may_end_marks, ends_marks) != ends_marks;
 
     pthread_mutex_lock(&broker->admin_mu);
     bool replays = !broker->clustered && !broker->topics->booted;
