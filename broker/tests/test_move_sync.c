@@ -197,6 +197,100 @@ static void test_a_topic_in_memory_moves_without_a_sync(void **state)
     assert_false(is_moving(fix));
 }
 
+/* ---- the mark `unsynced` --------------------------------------------------------------------- */
+
+static void commit(struct fixture *fix, uint8_t *command, const size_t *len)
+{
+    struct sti_err err;
+    uint64_t index;
+
+    assert_int_equal(fake_metadata_commit(fix->fm, command, *len, &index, &err), STI_OK);
+    free(command);
+    virtual_host_run(vh, MOMENT_US);
+}
+
+static void begin_to_sync(struct fixture *fix)
+{
+    static const struct catalog_setting policy = {.key = "flush.policy", .value = "commit"};
+    uint8_t id[16];
+    size_t len = 0;
+
+    (void)cl_agreed(fix, id);
+    const struct catalog_alter alter = {.id = id, .settings = &policy, .setting_count = 1};
+    commit(fix, catalog_encode_alter(&alter, &len), &len);
+}
+
+static uint32_t unsynced(struct fixture *fix)
+{
+    uint8_t id[16];
+    return cl_agreed(fix, id).unsynced;
+}
+
+static void test_a_leader_ends_its_mark_after_a_sync_and_not_before_the_level(void **state)
+{
+    struct fixture *fix = *state;
+    size_t len = 0;
+
+    virtual_cluster_start(fix, CATALOG_LEVEL_DEFAULT_SYNCS - 1);
+    cl_create(fix, "t", cl_self, 1);
+    virtual_host_run(vh, MOMENT_US);
+    begin_to_sync(fix);
+    assert_int_equal(syncs.count, 0);
+
+    const struct catalog_node oldest = {
+        .id = NODES + 1, .level = CATALOG_LEVEL, .address = "", .rack = "", .version = ""};
+    const struct catalog_register upgrade = {.node = &oldest};
+    commit(fix, catalog_encode_register(&upgrade, &len), &len);
+    commit(fix, catalog_encode_level(CATALOG_LEVEL_DEFAULT_SYNCS, &len), &len);
+    assert_int_equal(syncs.count, 1);
+    assert_int_equal(unsynced(fix), 1);
+
+    end_sync(STI_OK);
+    assert_int_equal(unsynced(fix), 0);
+    assert_int_equal(syncs.count, 0);
+}
+
+static void test_a_follower_syncs_only_after_the_report_of_its_leader(void **state)
+{
+    struct fixture *fix = *state;
+    uint8_t id[16];
+    size_t len = 0;
+
+    virtual_cluster_start(fix, CATALOG_LEVEL);
+    cl_create(fix, "t", cl_second, 1);
+    cl_move(fix, cl_second_self, 2);
+    virtual_host_run(vh, MOMENT_US);
+    join_isr(fix);
+    end_sync(STI_OK); /* of a new replica */
+
+    begin_to_sync(fix);
+    assert_int_equal(syncs.count, 0);
+    assert_int_equal(unsynced(fix), 3);
+
+    const struct catalog_report report = {.partition_epoch = cl_agreed(fix, id).epoch,
+                                          .id = id,
+                                          .node = SECOND,
+                                          .incarnation = 100 + SECOND,
+                                          .keeps_syncing = true};
+    commit(fix, catalog_encode_synced(&report, 1, &len), &len);
+    assert_int_equal(unsynced(fix), 2);
+
+    end_sync(STI_OK);
+    assert_int_equal(unsynced(fix), 0);
+}
+
+static void test_a_replica_in_memory_keeps_its_mark(void **state)
+{
+    struct fixture *fix = *state;
+
+    fix->fs->vtable.iface.caps &= ~(uint64_t)STI_STORAGE_DURABLE;
+    virtual_cluster_start(fix, CATALOG_LEVEL);
+    cl_create(fix, "t", cl_self, 1);
+    virtual_host_run(vh, MOMENT_US);
+    begin_to_sync(fix);
+    assert_int_equal(unsynced(fix), 1);
+}
+
 int main(void)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, setup, virtual_cluster_teardown)
@@ -206,6 +300,9 @@ int main(void)
         TEST(a_failed_sync_or_report_is_repeated),
         TEST(a_sync_of_an_earlier_epoch_does_not_count),
         TEST(a_topic_in_memory_moves_without_a_sync),
+        TEST(a_leader_ends_its_mark_after_a_sync_and_not_before_the_level),
+        TEST(a_follower_syncs_only_after_the_report_of_its_leader),
+        TEST(a_replica_in_memory_keeps_its_mark),
     };
     return cmocka_run_group_tests_name("broker_move_sync", tests, NULL, NULL);
 }
