@@ -81,6 +81,12 @@ uint32_t group_txn_cancel(struct consumer_group *group);
 /* Apply a record of the load. */
 int group_replay(struct group_shard *shard, const struct sti_batch_header *header,
                  const struct sti_record *record, struct sti_err *err);
+/* Let a read of stable offsets follow a write, if its group commits in transactions. A deposed
+ * coordinator would give old offsets, and the records after them would be processed twice.
+ * @return false if the call needs no write; otherwise `resume` runs after it, or the call fails */
+bool group_confirm_leadership(struct group_shard *shard, struct sti_group_call *call,
+                              void (*resume)(struct group_shard *shard,
+                                             struct sti_group_call *call));
 /* Continues a call. @param stable  false if it has not waited, or has waited for too long */
 typedef void group_resume_fn(struct group_shard *shard, struct sti_group_call *call, bool stable);
 /* Resume a call when the transactions that affect it have ended, possibly at once. It fails instead

@@ -864,12 +864,8 @@ static void call_prepare(struct group_shard *shard, struct sti_group_call *call,
     }
 }
 
-static void call_run(struct sti_task *task)
+static void call_begin(struct group_shard *shard, struct sti_group_call *call)
 {
-    struct sti_group_call *call = STI_CONTAINER_OF(task, struct sti_group_call, state);
-    struct group_shard *shard = group_shard_of(group_call_state(call)->shard);
-
-    state_topic_measure(&shard->base.calls, call->request);
     int operation = call->operation;
     bool awaits = operation == STI_GROUP_RESET || operation == STI_GROUP_DELETE ||
                   (operation == STI_GROUP_DELETE_OFFSETS && !is_kafka(call)) ||
@@ -878,6 +874,17 @@ static void call_run(struct sti_task *task)
         group_await_stable(shard, call, call_prepare);
     } else {
         call_prepare(shard, call, false);
+    }
+}
+
+static void call_run(struct sti_task *task)
+{
+    struct sti_group_call *call = STI_CONTAINER_OF(task, struct sti_group_call, state);
+    struct group_shard *shard = group_shard_of(group_call_state(call)->shard);
+
+    state_topic_measure(&shard->base.calls, call->request);
+    if (!group_confirm_leadership(shard, call, call_begin)) {
+        call_begin(shard, call);
     }
 }
 

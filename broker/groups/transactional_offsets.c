@@ -120,6 +120,7 @@ static struct group_txn_commit *commit_new(struct group_shard *shard, struct con
     copy->user = commit;
     copy->transaction = &commit->transaction;
     list_push_back(&group->txn_commits, &commit->in_group);
+    group->uses_transactions = true;
     return commit;
 }
 
@@ -418,6 +419,55 @@ int group_replay(struct group_shard *shard, const struct sti_batch_header *heade
 }
 
 /* ---- calls that wait ----------------------------------------------------------------------- */
+
+struct confirmation {
+    struct sti_group_call *call;
+    void (*resume)(struct group_shard *shard, struct sti_group_call *call);
+};
+
+static void confirmed(struct sti_group_call *write)
+{
+    struct confirmation waiting;
+    struct sti_err err;
+
+    memcpy(&waiting, write->user, sizeof waiting);
+    if (write->status == STI_OK) {
+        waiting.resume(group_shard_of(group_call_state(waiting.call)->shard), waiting.call);
+    } else {
+        int rc = write->status == STI_E_COORDINATOR_MOVED ? write->status : STI_E_UNAVAILABLE;
+        (void)sti_err_set(&err, rc, "the offsets may be outdated: %.200s", write->err.msg);
+        group_call_end(waiting.call, rc, write->leader_hint, &err);
+    }
+    free(write);
+}
+
+bool group_confirm_leadership(struct group_shard *shard, struct sti_group_call *call,
+                              void (*resume)(struct group_shard *shard,
+                                             struct sti_group_call *call))
+{
+    static const uint8_t no_id[16];
+    const struct confirmation waiting = {call, resume};
+
+    if (call->operation != STI_GROUP_OFFSETS || shard->base.state != COORDINATOR_SERVING ||
+        (call->flags & (STI_GROUP_REQUIRE_STABLE | STI_GROUP_AWAIT_STABLE)) == 0) {
+        return false;
+    }
+
+    const struct consumer_group *group = group_find(&shard->groups, call->group);
+    if (group == NULL || !group->uses_transactions || group->kind == GROUP_QUEUE ||
+        broker_partition_snapshot(shard->base.part).replica_count == 1) {
+        return false;
+    }
+
+    /* No topic has an empty name, so this tombstone deletes nothing. */
+    struct sti_group_call *write =
+        xcheck(group_internal_call(group->name, "", no_id, 1, sizeof waiting, confirmed));
+    memcpy(write->user, &waiting, sizeof waiting);
+    group_call_state(write)->shard = &shard->base; /* a client waits for it */
+    broker_write_quota_charge(shard->broker, call->request, group_offset_len(group->name, ""));
+    group_commit(shard, write);
+    return true;
+}
 
 /* A call that waits for the commits that have arrived before it. Later ones could starve it.
  * With `refreshes`, it waits for a refresh of its group instead, which each tick checks. */

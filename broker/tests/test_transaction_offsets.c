@@ -87,6 +87,36 @@ static void offsets_count_with_the_commit_marker(void **state)
     assert_int_equal(stable(fix, 1, STI_GROUP_REQUIRE_STABLE), -1);
 }
 
+/* Another node may have taken over, and committed later offsets. */
+static void a_coordinator_that_cannot_write_gives_no_stable_offset(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0);
+    struct offsets o;
+
+    TXN_COMMIT(&p, NULL, 0, 7);
+    END(&p, true);
+    assert_int_equal(stable(fix, 0, STI_GROUP_AWAIT_STABLE), 7);
+    int32_t index = shard_of_g(fix)->base.index;
+
+    for (int32_t i = 0; i < 2; i++) { /* the second load replays the write of the first read */
+        fix_role_begin(fix, BROKER_OFFSETS_TOPIC, index, fix->node.node_id, 2);
+        virtual_host_run(vh, TICK_US);
+        assert_int_equal(stable(fix, 0, STI_GROUP_REQUIRE_STABLE), 7);
+    }
+
+    fix->fr->hold = true;
+    offsets_init(&o, STI_GROUP_OFFSETS, "g", NULL);
+    offsets_add(&o, "t", 0, 0);
+    o.call.flags = STI_GROUP_REQUIRE_STABLE;
+    send_call(fix, &o);
+    assert_int_equal(committed(fix, 0), 7); /* other reads do not wait */
+
+    fix_role_begin(fix, BROKER_OFFSETS_TOPIC, index, 2, 2);
+    flag_wait(&o.done, 1);
+    assert_int_not_equal(o.call.status, STI_OK);
+}
+
 static void the_later_record_wins(void **state)
 {
     struct fixture *fix = *state;
@@ -708,6 +738,7 @@ int main(void)
         TEST(a_description_has_only_old_transactions_that_delay_the_group),
         TEST(the_later_record_wins),
         TEST(a_commit_overtakes_no_earlier_one),
+        TEST(a_coordinator_that_cannot_write_gives_no_stable_offset),
         TEST(a_refused_commit_changes_nothing),
         TEST(a_pending_partition_goes_to_no_grpc_member),
         TEST(a_kafka_member_gets_a_pending_partition),

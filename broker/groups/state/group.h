@@ -297,6 +297,7 @@ struct consumer_group {
     struct group_churn churn;
     /* transactional_offsets.c */
     struct list txn_commits; /* commits in transactions that have not ended, the oldest first */
+    bool uses_transactions;  /* it has had such a commit, since the load or in its log */
     struct list waiters;     /* calls that wait for the end of one of them */
     struct group_caller *callers; /* the connections of producers, the longest unused first */
     uint32_t caller_count;
