@@ -404,6 +404,7 @@ static void retention_run(struct sti_task *task)
         }
         if (!appending) {
             roll_if_idle(part, log);
+            broker_deleted_transactions_forget(part, log);
         }
 
         /* Delete one segment in each run, so that appends can run in between. */

@@ -227,6 +227,29 @@ static void test_a_full_follower_reaches_the_marker(void **state)
     assert_int_equal(replicate(fix, 0, true), STI_OK);
 }
 
+/* Its leader has deleted the offsets of a batch that only this replica had, so no marker follows. */
+static void test_a_follower_forgets_a_transaction_whose_batches_are_deleted(void **state)
+{
+    struct fixture *fix = *state;
+
+    FAKE_SET(fix->fs, segment_batches, 1);
+    struct producer p = start(fix, "a", 0);
+    SEND(&p, 0);
+    SEND(&p, 0);
+    (void)fix_role_begin(fix, "t", 0, 2, 2);
+    virtual_host_run(vh, MOMENT_US);
+    assert_int_equal(replicate(fix, 2, false), STI_OK);
+
+    struct broker_partition *part = partition_of(fix, 0);
+    atomic_store(&part->offsets.high_watermark, 3);
+    for (int64_t first = 1; first <= 2; first++) {
+        broker_retention_follow(part, first);
+        virtual_host_run(vh, MOMENT_US);
+        assert_int_equal(broker_stable_offset_load(part), first == 1 ? 1 : 3);
+    }
+    broker_partition_unref(part);
+}
+
 static void keep_the_hold(struct sti_task *task)
 {
     (void)task;
@@ -989,6 +1012,7 @@ int main(void)
         TEST(test_transactions_end_on_a_full_disk),
         TEST(test_no_transaction_begins_in_the_rest_of_the_reserve),
         TEST(test_a_full_follower_reaches_the_marker),
+        TEST(test_a_follower_forgets_a_transaction_whose_batches_are_deleted),
         TEST(test_deletion_needs_no_replicated_abort),
         TEST(test_deletion_needs_no_replicated_commit),
         TEST(test_nothing_expires_by_a_clock_that_has_jumped),

@@ -172,6 +172,38 @@ unlock:
     pthread_mutex_unlock(&part->mu);
 }
 
+/* ---- open transactions without records ------------------------------------------------------- */
+
+static int stop_at_producer(void *producer_id, const struct sti_batch_header *header)
+{
+    return header->producer_id == *(const int64_t *)producer_id ? STI_E_END : STI_OK;
+}
+
+void broker_deleted_transactions_forget(struct broker_partition *part, struct broker_log *log)
+{
+    STI_ASSERT_ON_STRAND(&part->strand);
+    const struct txnindex_spans *open = &part->transactions.index.open;
+    int64_t end = broker_log_end(part);
+    struct sti_err err;
+
+    while (!part->leads && open->count > 0 && open->spans->first < broker_log_start(part)) {
+        int64_t producer_id = open->spans->producer_id;
+        int64_t start = broker_local_start(part);
+        if (start > broker_log_start(part)) {
+            return; /* the object store may have its batches */
+        }
+        if (start < end && log->vt->headers(log->store, start, end, stop_at_producer, &producer_id,
+                                            &err) != STI_OK) {
+            return;
+        }
+
+        pthread_mutex_lock(&part->mu);
+        txnindex_drop_oldest(&part->transactions.index);
+        pthread_mutex_unlock(&part->mu);
+        broker_wake_fetches(part, BROKER_WAKE_ALL);
+    }
+}
+
 /* ---- aborted transactions -------------------------------------------------------------------- */
 
 void broker_aborted_forget(struct broker_partition *part, int64_t offset)

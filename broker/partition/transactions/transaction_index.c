@@ -188,6 +188,11 @@ void txnindex_note(struct txnindex *index, const struct txnindex_limits *limits,
     }
 }
 
+void txnindex_drop_oldest(struct txnindex *index)
+{
+    remove_spans(&index->open, 0, 1);
+}
+
 void txnindex_trim(struct txnindex *index, int64_t offset)
 {
     remove_spans(&index->aborted, 0, txnindex_search(&index->aborted, offset));

@@ -140,6 +140,8 @@ bool txnindex_reserve(struct txnindex *index, const struct txnindex_limits *limi
 /* Record a transactional batch or a marker that is in the log, or is about to be appended. */
 void txnindex_note(struct txnindex *index, const struct txnindex_limits *limits,
                    const struct sti_batch_header *header, int64_t offset);
+/* Forget the oldest open transaction. */
+void txnindex_drop_oldest(struct txnindex *index);
 /* Forget the aborted transactions whose markers are below `offset`. */
 void txnindex_trim(struct txnindex *index, int64_t offset);
 void txnindex_clear(struct txnindex *index);
@@ -214,6 +216,10 @@ int64_t broker_uploadable_end(struct broker_partition *part);
 /* Drop the aborted transactions whose markers are below `offset`. Their records are gone.
  * @thread strand, while no append is active @locks takes part->mu */
 void broker_aborted_forget(struct broker_partition *part, int64_t offset);
+/* On a follower, drop the open transactions whose batches were all deleted. Its leader could not
+ * compare the deleted part of the logs, so their markers may never come. It may read the log.
+ * @thread strand, while no append is active @locks takes part->mu */
+void broker_deleted_transactions_forget(struct broker_partition *part, struct broker_log *log);
 /* Append a struct sti_aborted to `out` for each aborted transaction that overlaps the offsets from
  * `from` to before `to`, sorted for sti_batch_is_visible. The result is final below the LSO. It
  * fits batches that were read before only if transactions.version has not changed since. The
