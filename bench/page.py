@@ -2,6 +2,8 @@
 
 import html
 import os
+import re
+import statistics
 
 import capacity
 import durable
@@ -530,7 +532,7 @@ def text(results):
         lines.append([f"{title}, {unit}", *(texts.get(player, "").replace("*", "\\*") for player in PLAYERS)])
 
     applications = results.get(APPLICATIONS)
-    return PAGE.format(
+    page = PAGE.format(
         table=table.markdown(lines, ["", *PLAYERS.values()]),
         facts=measured({title: results[group]["facts"] for title, _, group, _, _ in LINES if group in results}),
         kafka=kafka_java.VERSION,
@@ -543,6 +545,11 @@ def text(results):
         interfaces=interfaces_text(**results[INTERFACES]) if INTERFACES in results else "",
         services=services_text(results),
     )
+
+    # The run of most tables is named once, at the end.
+    usual = statistics.mode(re.findall(r"^Measured .*\n", page, re.M))
+    page = re.sub(r"\n{3,}", "\n\n", page.replace(usual, "")).rstrip()
+    return f"{page}\n\nWhere no other run is named, the tables were m{usual[1:]}"
 
 
 def write(results):
