@@ -47,6 +47,7 @@ struct simqueue_lock {
     int32_t count;                         /* the deliveries that count */
     uint64_t until_us;                     /* the lock lasts at least until then */
     uint64_t backoff_until_us;             /* likewise, the backoff after a release */
+    bool returned;                         /* its delivery could not be sent */
     bool ending;                           /* its accept, release or reject has no response yet */
 };
 

@@ -115,7 +115,9 @@ static void check_redelivery(struct sim *sim, const struct simqueue_record *reco
         sim->reached[last->holder->opened != NULL ? SIM_EXPIRED_LOCKS : SIM_CLOSED_LOCKS]++;
     }
 
-    if (count != last->count + 1) {
+    /* If the node is paused before it has handled a return, the lock may expire first. */
+    bool has_expired = last->returned && now_us >= last->until_us && count == last->count + 2;
+    if (count != last->count + 1 && !has_expired) {
         FAIL(sim, record->log, record->is.offset, "has delivery %d after delivery %d on node %d",
              (int)count, (int)last->count, node_id);
     }
@@ -179,6 +181,7 @@ void simqueue_history_returned(const struct simqueue_session *session,
     struct simqueue_lock *lock = &record->locks[session->node->id - 1];
     lock->holder = NULL;
     lock->count--;
+    lock->returned = true;
     session->node->sim->reached[SIM_RETURNS]++;
 }
 
