@@ -547,7 +547,10 @@ def text(results):
     )
 
     # The run of most tables is named once, at the end.
-    usual = statistics.mode(re.findall(r"^Measured .*\n", page, re.M))
+    runs = re.findall(r"^Measured .*\n", page, re.M)
+    if not runs:
+        return page
+    usual = statistics.mode(runs)
     page = re.sub(r"\n{3,}", "\n\n", page.replace(usual, "")).rstrip()
     return f"{page}\n\nWhere no other run is named, the tables were m{usual[1:]}"
 
