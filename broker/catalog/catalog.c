@@ -254,8 +254,8 @@ static void draft_reapply_rules(const struct catalog_image *image,
 
         /* A new partition epoch rejects an unclean election that was proposed before the ban, and
          * the report of a sync from before the mark. */
-        bool forbidden = (previous.leader < 0 && bans_unclean) || (is_marked && takes_reports);
-        if (forbidden || catalog_partition_differs(&previous, &all[i])) {
+        bool needs_epoch = (previous.leader < 0 && bans_unclean) || (is_marked && takes_reports);
+        if (needs_epoch || catalog_partition_differs(&previous, &all[i])) {
             all[i].epoch++;
         }
     }
@@ -377,11 +377,10 @@ static void defaults_alter(struct catalog_image *next, Streamit__Internal__Setti
 static int apply_defaults(const struct catalog_image *image, struct catalog_image *next,
                           const Streamit__Internal__AlterTopic *c, struct sti_err *err)
 {
-    Streamit__Internal__AlterTopic none = STREAMIT__INTERNAL__ALTER_TOPIC__INIT;
+    const Streamit__Internal__AlterTopic none = STREAMIT__INTERNAL__ALTER_TOPIC__INIT;
     struct catalog_cursor at = {0};
     const struct catalog_topic *topic;
 
-    none.stays_durable = c->stays_durable;
     int rc = expected_check(next->defaults, c, err);
     if (rc != STI_OK) {
         return rc;

@@ -445,7 +445,6 @@ bool group_confirm_leadership(struct group_shard *shard, struct sti_group_call *
                               void (*resume)(struct group_shard *shard,
                                              struct sti_group_call *call))
 {
-    static const uint8_t no_id[16];
     const struct confirmation waiting = {call, resume};
 
     if (call->operation != STI_GROUP_OFFSETS || shard->base.state != COORDINATOR_SERVING ||
@@ -460,8 +459,8 @@ bool group_confirm_leadership(struct group_shard *shard, struct sti_group_call *
     }
 
     /* No topic has an empty name, so this tombstone deletes nothing. */
-    struct sti_group_call *write =
-        xcheck(group_internal_call(group->name, "", no_id, 1, sizeof waiting, confirmed));
+    struct sti_group_call *write = xcheck(
+        group_internal_call(group->name, "", broker_any_topic_id, 1, sizeof waiting, confirmed));
     memcpy(write->user, &waiting, sizeof waiting);
     group_call_state(write)->shard = &shard->base; /* a client waits for it */
     broker_write_quota_charge(shard->broker, call->request, group_offset_len(group->name, ""));

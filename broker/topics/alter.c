@@ -87,18 +87,6 @@ static bool can_sync(struct broker *broker, struct topic_config values)
     return broker_topic_engines_check(broker, &values, NULL, &err) == STI_OK;
 }
 
-/* True if `draft` has another storage than `topic`, and both can sync. */
-static bool stays_durable(struct broker *broker, const struct catalog_topic *topic,
-                          const struct catalog_topic *draft)
-{
-    struct topic_config before, values;
-
-    topic_config_of(broker->defaults, topic, &before);
-    topic_config_of(broker->defaults, draft, &values);
-    return strcmp(before.storage, values.storage) != 0 && can_sync(broker, before) &&
-           can_sync(broker, values);
-}
-
 /* The smallest number of replicas that a partition has, or will have after its reassignment. */
 static int32_t replicas_fewest(const struct catalog_topic *topic)
 {
@@ -145,7 +133,7 @@ static int alter_check_storage(struct broker *broker, struct sti_topic_change *c
 
     if (rc == STI_OK && strcmp(before.storage, values.storage) != 0) {
         rc = move_check(broker, call, values.storage, err);
-        target->stays_durable = stays_durable(broker, catalog, &draft);
+        target->stays_durable = can_sync(broker, before) && can_sync(broker, values);
     }
     if (rc == STI_OK && catalog->remotes == NULL) {
         rc = broker_topic_objects_check(broker->host, &values, err);
@@ -166,8 +154,7 @@ static int alter_check_storage(struct broker *broker, struct sti_topic_change *c
 /* Check that the new cluster defaults fit the storage of every topic. The error names the topic
  * only if the caller may describe it. */
 static int defaults_check_storage(struct broker *broker, const struct sti_topic_change *call,
-                                  const struct broker_settings *settings, struct target *target,
-                                  struct sti_err *err)
+                                  const struct broker_settings *settings, struct sti_err *err)
 {
     const struct catalog_image *image = catalog_get(broker->catalog);
     struct catalog_topic defaults = {.name = ""};
@@ -183,10 +170,6 @@ static int defaults_check_storage(struct broker *broker, const struct sti_topic_
     }
 
     defaults.settings = merged;
-    target->stays_durable =
-        stays_durable(broker, &(struct catalog_topic){.name = "", .defaults = image->defaults},
-                      &(struct catalog_topic){.name = "", .defaults = &defaults});
-
     while (rc == STI_OK) {
         const struct catalog_topic *topic = catalog_next(image, &at);
         if (topic == NULL) {
@@ -282,9 +265,8 @@ static int alter_check(struct broker *broker, struct sti_topic_change *call, con
 {
     int rc = STI_OK;
     if ((call->flags & STI_TOPIC_DEFAULTS) != 0) {
-        return broker_topic_set_error_part(
-            call, STI_TOPIC_PART_CONFIG,
-            defaults_check_storage(broker, call, settings, target, err));
+        return broker_topic_set_error_part(call, STI_TOPIC_PART_CONFIG,
+                                           defaults_check_storage(broker, call, settings, err));
     }
 
     pthread_mutex_lock(&broker->admin_mu);
