@@ -203,6 +203,48 @@ static void test_a_sync_before_the_end_of_its_append(void **state)
     assert_int_equal(fix->fr->synced_ahead, 0);
 }
 
+/* Move topic t to a durable storage. Only the second node has a replica, so no report
+ * ends a mark. @return whether that replica is marked as unsynced */
+static bool is_marked_by_a_move(struct fixture *fix, bool durable)
+{
+    struct fake_storage *other = fake_storage_new();
+    const struct catalog_setting storage = {.key = "storage", .value = "other"};
+    const struct catalog_create create = {.name = "t",
+                                          .id = (const uint8_t *)"0123456789abcdef",
+                                          .partitions = 1,
+                                          .replication = 1,
+                                          .replicas = cl_second,
+                                          .settings = &storage,
+                                          .setting_count = 1};
+    uint8_t id[16];
+    size_t len = 0;
+
+    other->vtable.iface.caps &= durable ? UINT64_MAX : ~(uint64_t)STI_STORAGE_DURABLE;
+    test_host_provide(fix->th, "other", &other->vtable.iface, other);
+    cl_start_alone(fix);
+    finalize(fix, CATALOG_LEVEL);
+    join(fix, SECOND, CATALOG_LEVEL, /* syncs */ true);
+    uint8_t *command = catalog_encode_create(&create, &len);
+    commit(fix, command, len);
+    assert_int_equal(cl_agreed(fix, id).unsynced, 0);
+
+    assert_int_equal(fix_alter(fix, "t", -1, "storage", "storage_mmap"), STI_OK);
+    bool is_marked = cl_agreed(fix, id).unsynced != 0;
+    fix_stop(fix);
+    fake_storage_free(other);
+    return is_marked;
+}
+
+static void test_a_move_out_of_memory_marks_the_replicas(void **state)
+{
+    assert_true(is_marked_by_a_move(*state, /* durable */ false));
+}
+
+static void test_a_move_between_disks_marks_no_replica(void **state)
+{
+    assert_false(is_marked_by_a_move(*state, /* durable */ true));
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, setup, fix_teardown)
 
 int main(void)
@@ -214,6 +256,8 @@ int main(void)
         TEST(the_journal_waits_for_its_level),
         TEST(a_sync_before_the_end_of_its_append),
         TEST(the_default_yields_on_storage_that_cannot_sync),
+        TEST(a_move_out_of_memory_marks_the_replicas),
+        TEST(a_move_between_disks_marks_no_replica),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -416,16 +416,21 @@ static void rejoin(struct world *w)
     assert_int_equal(ISR(w, 0, 1, 2, 3), STI_OK);
 }
 
-static int keeps_syncing(struct world *w, int32_t id, int32_t partition_epoch)
+static int report_sync(struct world *w, int32_t id, int32_t partition_epoch, bool goes_on)
 {
     const struct catalog_report row = {.id = topic_id,
                                        .partition_epoch = partition_epoch,
                                        .node = id,
                                        .incarnation = w->incarnations[id],
-                                       .keeps_syncing = true};
+                                       .keeps_syncing = goes_on};
     size_t len;
     uint8_t *command = catalog_encode_synced(&row, 1, &len);
     return apply(w, command, len);
+}
+
+static int keeps_syncing(struct world *w, int32_t id, int32_t partition_epoch)
+{
+    return report_sync(w, id, partition_epoch, /* goes_on */ true);
 }
 
 /* The nodes report a sync, the leader first. */
@@ -567,6 +572,19 @@ static void test_the_trust_begins_with_the_leader(void **state_at)
     change(w, 1, CATALOG_FENCE);
     assert_int_equal(part(w)->leader, 2);
     assert_int_equal(part(w)->unsynced, 7);
+}
+
+/* In both cases the replica may still be in memory. */
+static void test_neither_a_single_sync_nor_a_rejoin_ends_a_mark(void **state_at)
+{
+    struct world *w = begin_with_defaults(state_at, "flush.policy", "onroll");
+    assert_int_equal(set(w, "flush.policy", NULL), STI_OK);
+    assert_int_equal(keeps_syncing(w, 1, part(w)->epoch), STI_OK);
+
+    assert_int_equal(report_sync(w, 2, part(w)->epoch, /* goes_on */ false), STI_OK);
+    assert_int_equal(part(w)->unsynced, 6);
+    rejoin(w);
+    assert_int_equal(part(w)->unsynced, 6);
 }
 
 /* The first choice has reported, but a failover is spread over both followers. */
@@ -1549,6 +1567,7 @@ int main(void)
         TEST(a_topic_with_onroll_is_not_trusted),
         TEST(a_change_of_storage_ends_the_trust),
         TEST(the_trust_begins_with_the_leader),
+        TEST(neither_a_single_sync_nor_a_rejoin_ends_a_mark),
         TEST(a_spread_failover_ends_the_trust_too),
         TEST(unlisted_topics_in_memory_are_not_trusted),
         TEST(new_disk),

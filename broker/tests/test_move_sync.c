@@ -209,14 +209,14 @@ static void commit(struct fixture *fix, uint8_t *command, const size_t *len)
     virtual_host_run(vh, MOMENT_US);
 }
 
-static void begin_to_sync(struct fixture *fix)
+static void set(struct fixture *fix, const char *key, const char *value)
 {
-    static const struct catalog_setting policy = {.key = "flush.policy", .value = "commit"};
+    const struct catalog_setting setting = {.key = key, .value = value};
     uint8_t id[16];
     size_t len = 0;
 
     (void)cl_agreed(fix, id);
-    const struct catalog_alter alter = {.id = id, .settings = &policy, .setting_count = 1};
+    const struct catalog_alter alter = {.id = id, .settings = &setting, .setting_count = 1};
     commit(fix, catalog_encode_alter(&alter, &len), &len);
 }
 
@@ -226,28 +226,60 @@ static uint32_t unsynced(struct fixture *fix)
     return cl_agreed(fix, id).unsynced;
 }
 
-static void test_a_leader_ends_its_mark_after_a_sync_and_not_before_the_level(void **state)
+/* This node leads t-0, and is marked. The cluster's level does not let it report yet. */
+static void begin_marked(struct fixture *fix)
 {
-    struct fixture *fix = *state;
-    size_t len = 0;
-
     virtual_cluster_start(fix, CATALOG_LEVEL_DEFAULT_SYNCS - 1);
     cl_create(fix, "t", cl_self, 1);
     virtual_host_run(vh, MOMENT_US);
-    begin_to_sync(fix);
+    set(fix, "flush.policy", "commit");
     assert_int_equal(syncs.count, 0);
+}
 
+static void upgrade(struct fixture *fix)
+{
     const struct catalog_node oldest = {
         .id = NODES + 1, .level = CATALOG_LEVEL, .address = "", .rack = "", .version = ""};
-    const struct catalog_register upgrade = {.node = &oldest};
-    commit(fix, catalog_encode_register(&upgrade, &len), &len);
+    size_t len = 0;
+
+    commit(fix, catalog_encode_register(&(struct catalog_register){.node = &oldest}, &len), &len);
     commit(fix, catalog_encode_level(CATALOG_LEVEL_DEFAULT_SYNCS, &len), &len);
+}
+
+static void test_a_leader_ends_its_mark_after_a_sync_and_not_before_the_level(void **state)
+{
+    struct fixture *fix = *state;
+
+    begin_marked(fix);
+    upgrade(fix);
     assert_int_equal(syncs.count, 1);
+
+    end_sync(STI_E_IO);
     assert_int_equal(unsynced(fix), 1);
 
+    virtual_host_run(vh, RETRY_US);
     end_sync(STI_OK);
     assert_int_equal(unsynced(fix), 0);
     assert_int_equal(syncs.count, 0);
+}
+
+static void assert_keeps_its_mark(struct fixture *fix, const char *key, const char *value)
+{
+    begin_marked(fix);
+    set(fix, key, value);
+    upgrade(fix);
+    assert_int_equal(syncs.count, 0);
+    assert_int_equal(unsynced(fix), 1);
+}
+
+static void test_a_leader_that_waits_for_no_sync_keeps_its_mark(void **state)
+{
+    assert_keeps_its_mark(*state, "flush.policy", "onroll");
+}
+
+static void test_a_replica_that_must_move_keeps_its_mark(void **state)
+{
+    assert_keeps_its_mark(*state, "storage", "storage_memory");
 }
 
 static void test_a_follower_syncs_only_after_the_report_of_its_leader(void **state)
@@ -263,7 +295,7 @@ static void test_a_follower_syncs_only_after_the_report_of_its_leader(void **sta
     join_isr(fix);
     end_sync(STI_OK); /* of a new replica */
 
-    begin_to_sync(fix);
+    set(fix, "flush.policy", "commit");
     assert_int_equal(syncs.count, 0);
     assert_int_equal(unsynced(fix), 3);
 
@@ -287,7 +319,7 @@ static void test_a_replica_in_memory_keeps_its_mark(void **state)
     virtual_cluster_start(fix, CATALOG_LEVEL);
     cl_create(fix, "t", cl_self, 1);
     virtual_host_run(vh, MOMENT_US);
-    begin_to_sync(fix);
+    set(fix, "flush.policy", "commit");
     assert_int_equal(unsynced(fix), 1);
 }
 
@@ -301,6 +333,8 @@ int main(void)
         TEST(a_sync_of_an_earlier_epoch_does_not_count),
         TEST(a_topic_in_memory_moves_without_a_sync),
         TEST(a_leader_ends_its_mark_after_a_sync_and_not_before_the_level),
+        TEST(a_leader_that_waits_for_no_sync_keeps_its_mark),
+        TEST(a_replica_that_must_move_keeps_its_mark),
         TEST(a_follower_syncs_only_after_the_report_of_its_leader),
         TEST(a_replica_in_memory_keeps_its_mark),
     };
