@@ -98,6 +98,8 @@ bool mqtt_session_check(struct session *session, struct reader *body, const char
 /* Do what the subscriber of a connected client waits for. */
 static void subscriber_advance(struct session *session, bool is_woken)
 {
+    bool was_subscribing = session->suback != NULL;
+
     if (session->ledger_sync != 0 && is_woken) {
         mqtt_resume_verify(session);
     }
@@ -107,7 +109,10 @@ static void subscriber_advance(struct session *session, bool is_woken)
     if (session->reply_bytes > 0) {
         mqtt_replies_advance(session);
     }
-    if (is_woken && !atomic_load(&session->subscriber.is_replaced)) {
+
+    /* The store can answer before it wakes this connection, and a refusal does not wake it. */
+    bool has_subscribed = was_subscribing && session->suback == NULL;
+    if ((is_woken || has_subscribed) && !atomic_load(&session->subscriber.is_replaced)) {
         mqtt_deliver_turn(session);
     }
 }

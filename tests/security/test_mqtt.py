@@ -506,6 +506,14 @@ class Retained(MqttCase):
         for name in "t/3", "t/0", "t/0":
             self.exchange(client, retain(name, value, **V5), puback(1))
 
+    def test_they_follow_the_suback_before_the_next_packet_is_handled(self):
+        """Now and then the store answers while the SUBSCRIBE is still being handled."""
+        self.begin()
+        client = self.connected()
+        self.exchange(client, retain("t/a", b"1"), puback(1))
+        for _ in range(2000):
+            self.exchange(client, subscribe("t/a") + PING, suback(GRANTED) + publish("t/a", b"1", flags=RETAIN) + PONG)
+
     def test_expired_messages_make_room(self):
         self.begin('retained_bytes_max = "4K";')
         client, value = self.connected_5(), bytes(3000)
