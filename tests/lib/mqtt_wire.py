@@ -91,7 +91,8 @@ class Connection:
 
     def ask(self, request, length=-1):
         """Send a request, and return `length` bytes of the response. By default, read until the connection closes."""
-        self.socket.sendall(request)
+        if request:  # after a reset, even an empty send fails, but what came before it can still be read
+            self.socket.sendall(request)
         return self.file.read(length)
 
     def next(self, request=b""):
