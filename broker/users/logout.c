@@ -62,6 +62,7 @@ static int room_make(const struct catalog_entries *access, const char *principal
     uint32_t count = range.end - range.first, removed = 0, needed = 0, own = 0;
 
     for (uint32_t i = range.first; i < range.end; i++) {
+        /* NOLINTNEXTLINE(clang-analyzer-core.NullDereference): the range of NULL is empty */
         const char *entry = access->entries[i];
         char *rest;
         int64_t expires_ms = strtoll(entry + strnlen(entry, REVOKED_KEY_LEN), &rest, 10);

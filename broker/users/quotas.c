@@ -183,6 +183,7 @@ static int quota_change(struct broker *broker, const struct catalog_image *image
     /* Only a new quota gets Kafka's meaning. A stored one would stop limiting some clients. */
     bool fallback = given->of_client_id && (command->flags & STI_ACCESS_FROM_KAFKA) != 0;
     for (uint32_t i = 0; old.name == NULL && i < count; i++) {
+        /* NOLINTNEXTLINE(clang-analyzer-core.NullDereference): NULL has no quotas */
         if (strncmp(access->entries[i], entry, len) == 0) {
             (void)entry_parse(access->entries[i], name, &old);
             fallback = is_fallback(access->entries[i]);
@@ -248,6 +249,7 @@ int broker_quotas_run(struct broker *broker, const struct catalog_image *image,
     for (uint32_t i = 0, count = quotas_count(access); i < count; i++) {
         char name[QUOTA_PAIR_SIZE];
         struct sti_quota quota;
+        /* NOLINTNEXTLINE(clang-analyzer-core.NullDereference): NULL has no quotas */
         if (entry_parse(access->entries[i], name, &quota)) {
             command->visit_quota(command->arg, &quota);
         }

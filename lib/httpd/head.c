@@ -67,6 +67,7 @@ void httpd_head_add(struct httpd_head *head, const char *name, const char *value
         *slot = value;
     } else if (slot == &head->host || slot == &head->authorization) {
         /* A proxy may have checked the other one. */
+        /* NOLINTNEXTLINE(clang-analyzer-core.NullDereference): `head` is never NULL */
         head->refusal = "the headers Host and Authorization must not be repeated";
     } else if (is(name, len, "Content-Length")) {
         /* libmicrohttpd has checked the digits. A larger number must not pass for chunks. */

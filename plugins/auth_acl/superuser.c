@@ -91,7 +91,7 @@ static int from_password_file(const struct acl_conf *conf, const struct acl_job 
 {
     const char *path = conf->superuser_password_file;
     const char *name = first_user(conf, NULL);
-    char password[ACL_PASSWORD_MAX + 64]; /* with room for a byte order mark and blank lines */
+    char password[ACL_PASSWORD_MAX + 64] = ""; /* with room for a byte order mark and blank lines */
 
     if (path == NULL || name == NULL) {
         return sti_err_set(err, STI_E_CONFIG,

@@ -129,6 +129,7 @@ static bool is_attribute(const struct sti_http_field *field)
 static size_t attribute_decode(const struct sti_http_field *field, char *out)
 {
     const char *at = field->value, *end = at + field->value_len;
+    /* NOLINTNEXTLINE(clang-analyzer-core.NullDereference): a header always has a value */
     bool is_quoted = field->value_len >= 2 && at[0] == '"' && end[-1] == '"';
     size_t len = 0;
 

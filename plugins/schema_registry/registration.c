@@ -186,6 +186,7 @@ static const struct sr_version *version_with(const struct sr_request *request,
                                              const struct sr_subject *subject,
                                              const struct sr_entry *content, bool also_deleted)
 {
+    /* NOLINTNEXTLINE(clang-analyzer-core.NullDereference): callers have matched one of its versions */
     for (uint32_t i = subject->versions.count; i-- > 0;) {
         const struct sr_version *version = subject->versions.items[i];
         if (is_candidate(request, version, also_deleted) &&

@@ -61,6 +61,7 @@ void sr_buffer_printf(struct sti_string *text, const char *format, ...)
 {
     va_list args;
     va_start(args, format);
+    /* NOLINTNEXTLINE(clang-analyzer-valist.Uninitialized) */
     size_t len = (size_t)vsnprintf(NULL, 0, format, args);
     va_end(args);
 

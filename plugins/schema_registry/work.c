@@ -27,6 +27,7 @@ bool sr_fail(struct sr_work *work, int code, const char *format, ...)
     char message[sizeof work->err->msg];
     va_list args;
     va_start(args, format);
+    /* NOLINTNEXTLINE(clang-analyzer-valist.Uninitialized) */
     (void)vsnprintf(message, sizeof message, format, args);
     va_end(args);
 
@@ -39,6 +40,7 @@ bool sr_refuse(struct sr_work *work, const struct sr_path *path, const char *for
     char place[SR_PLACE_SIZE], message[sizeof work->err->msg];
     va_list args;
     va_start(args, format);
+    /* NOLINTNEXTLINE(clang-analyzer-valist.Uninitialized) */
     (void)vsnprintf(message, sizeof message, format, args);
     va_end(args);
 

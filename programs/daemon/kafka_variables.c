@@ -392,6 +392,7 @@ static int folder_apply(const struct environment *env, struct kernel_config *con
     }
 
     const char *folder = getenv(var->name); /* with its blanks */
+    /* NOLINTNEXTLINE(clang-analyzer-core.NonNullParamChecker): the name is from the environment */
     if (strchr(folder, ',') != NULL) {
         return sti_err_set(err, STI_E_CONFIG,
                            "%s names several folders: keep one, and add a storage instance for "
