@@ -11,7 +11,8 @@ import unittest
 import containers
 import harness
 
-PREPARE = """apt-get update
+PREPARE = """echo 127.0.0.1 localhost > /etc/hosts  # as the installer or a container engine does
+apt-get update
 apt-get install -y --no-install-recommends make mount sudo
 useradd --create-home --home-dir /user --uid 1234 user
 echo 'user ALL=(ALL) NOPASSWD: ALL' > /etc/sudoers.d/user
