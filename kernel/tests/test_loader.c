@@ -254,13 +254,13 @@ static void test_versions(void **state)
     expect_refused("magic", "magic.so: magic 0x12345678, kernel expects 0x49545331: not a StreamIt "
                             "plugin, or built for another byte order");
     expect_refusal("abi_major", STI_E_ABI_MISMATCH,
-                   "abi_major.so: plugin ABI 3.5, kernel provides 1.5 (abi_major 3, expected 1): "
+                   "abi_major.so: plugin ABI 3.6, kernel provides 1.6 (abi_major 3, expected 1): "
                    "upgrade StreamIt or rebuild the plugin");
     expect_refusal("abi_zero", STI_E_ABI_MISMATCH,
-                   "abi_zero.so: plugin ABI 0.7, kernel provides 1.5 (abi_major 0, expected 1): "
+                   "abi_zero.so: plugin ABI 0.7, kernel provides 1.6 (abi_major 0, expected 1): "
                    "rebuild the plugin against this SDK");
     expect_refusal("abi_minor", STI_E_ABI_MISMATCH,
-                   "abi_minor.so: plugin ABI 1.77, kernel provides 1.5 (needs 1.77 or later): "
+                   "abi_minor.so: plugin ABI 1.77, kernel provides 1.6 (needs 1.77 or later): "
                    "upgrade StreamIt or rebuild the plugin (abi_minor)");
     expect_refused_so("struct_size", "struct_size.so: struct_size 24, expected at least 88 and at "
                                      "most the symbol's ");
@@ -414,18 +414,18 @@ static void test_plugin_check_describes(void **state)
     copy_subject("good", 0644, path, sizeof path);
     assert_int_equal(kernel_plugin_check(path, false, &text, &err), STI_OK);
     assert_non_null(strstr(text, "good.so"));
-    assert_non_null(strstr(text, "subject 0.1.0  ABI 1.5  test.echo 1.2"));
+    assert_non_null(strstr(text, "subject 0.1.0  ABI 1.6  test.echo 1.2"));
     assert_non_null(strstr(text, "option   port = 8080: TCP port."));
 
     free(text);
     assert_int_equal(kernel_plugin_check(path, true, &text, &err), STI_OK);
-    assert_non_null(strstr(text, "\"abi\": \"1.5\""));
+    assert_non_null(strstr(text, "\"abi\": \"1.6\""));
 
     free(text);
     copy_subject("abi_minor", 0644, path, sizeof path);
     assert_int_equal(kernel_plugin_check(path, false, &text, &err), STI_E_ABI_MISMATCH);
     assert_null(text);
-    assert_non_null(strstr(err.msg, "abi_minor.so: plugin ABI 1.77, kernel provides 1.5"));
+    assert_non_null(strstr(err.msg, "abi_minor.so: plugin ABI 1.77, kernel provides 1.6"));
 }
 
 static int setup(void **state)

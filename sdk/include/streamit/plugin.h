@@ -74,7 +74,7 @@ extern "C" {
 
 #define STI_PLUGIN_MAGIC 0x49545331u /* identifies a plugin and its byte order */
 #define STI_ABI_MAJOR    1           /* grows when a layout or a meaning changes */
-#define STI_ABI_MINOR    5           /* grows when something is appended */
+#define STI_ABI_MINOR    6           /* grows when something is appended */
 
 #define STI_PLUGIN_RESIDENT 0x1u /* stays mapped until the process ends                */
 #define STI_PLUGIN_OPTIONAL 0x2u /* may fail to load or start without stopping the node */

@@ -87,7 +87,7 @@ extern "C" {
 
 #define STI_STORAGE_ID    "streamit.storage"
 #define STI_STORAGE_MAJOR 1
-#define STI_STORAGE_MINOR 1
+#define STI_STORAGE_MINOR 2
 
 #define STI_STORAGE_DURABLE 0x1u /* data survives a restart; needs `sync` */
 #define STI_STORAGE_FILES   0x2u /* slices carry file descriptors: see STI_READ_COPY_MAX */
@@ -223,6 +223,9 @@ struct sti_append_batch {
 /* The node cannot go back to release 0.6.0 or an earlier one any more. So the engine may make this
  * log durable in a journal which such a release would not replay. */
 #define STI_APPEND_MAY_JOURNAL 0x8u
+/* Since 1.2. Readers or deletions wait for this append, so on a full disk it may use the
+ * `reserve_bytes` of struct sti_storage_space. */
+#define STI_APPEND_MAY_USE_RESERVE 0x10u
 
 /* An append of one or more batches, all or nothing. Caller's memory until `done`. */
 struct sti_storage_append {
@@ -296,6 +299,13 @@ struct sti_storage_usage {
     uint64_t open_files, maps;
 };
 
+/* What limits the free space of an instance. */
+enum sti_space_limit { STI_SPACE_BYTES = 0, STI_SPACE_INODES = 1, STI_SPACE_QUOTA = 2 };
+
+/* Writes fail for lack of space. The broker then refuses appends, whatever its thresholds are, so
+ * the engine must find out by itself when writes work again. */
+#define STI_SPACE_REFUSES_WRITES 0x1u
+
 /* The space of an instance. The broker uses it to decide when to slow or refuse appends. Write it
  * with sti_result_copy. */
 struct sti_storage_space {
@@ -303,6 +313,11 @@ struct sti_storage_space {
     uint32_t reserved;
     uint64_t total_bytes; /* size of its file system, or the bound of a memory engine */
     uint64_t free_bytes;  /* the part that this process can still use */
+    /* Since 1.2. Not counted as free: what the engine has set aside, and still releases for
+     * STI_APPEND_MAY_USE_RESERVE and for new partitions. */
+    uint64_t reserve_bytes;
+    int32_t limit;  /* since 1.2: enum sti_space_limit */
+    uint32_t flags; /* since 1.2: STI_SPACE_REFUSES_WRITES */
 };
 
 /* The vtable. Slots marked optional may be NULL, and so may `sync` without STI_STORAGE_DURABLE. All
