@@ -1,6 +1,7 @@
 /* clean_shutdown.c -- reads and writes the file `last-end`. */
 #include "lib/datadir/clean_shutdown.h"
 
+#include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
 #include <limits.h>
@@ -12,7 +13,7 @@
 
 #include "streamit/plugin.h"
 
-enum { BOOT_ID_LEN = 36, STATE_LEN = sizeof "running " - 1 };
+enum { BOOT_ID_LEN = 36, STATE_LEN = sizeof "running " - 1, HOLE_LEN = 1 };
 
 /* Format the text for a state and the current boot. @return its length; 0 without a boot id */
 static size_t text_for(const char *state, const struct stat *st, char text[CLEAN_SHUTDOWN_MAX])
@@ -78,7 +79,9 @@ int32_t clean_shutdown_read(const char *data_dir)
     }
 
     bool known = fstat(fd, &st) == 0;
-    if (known && is_copy(fd, &st)) {
+    if (known && st.st_size == HOLE_LEN) {
+        end = STI_END_POWER_LOST; /* the disk was too full to record the boot */
+    } else if (known && is_copy(fd, &st)) {
         end = STI_END_COPIED;
     } else if (known && has_own_times(&st)) {
         size_t len = text_for("stopped", &st, expected), behind = STATE_LEN + BOOT_ID_LEN;
@@ -133,7 +136,21 @@ static bool overwrite(const char *data_dir, int fd, const char *state)
     return synced;
 }
 
-/* Record `state`. If that fails, remove or empty the file, so that the end counts as unclean. */
+/* After a failed write, remove or empty the file, so that the end counts as unclean. But a full
+ * btrfs refuses to overwrite it, and the node may then run for long. So that leaves a hole, which
+ * needs no block and cannot hide a power failure. */
+static void invalidate(const char *path, int fd, int error)
+{
+    bool is_full = error == ENOSPC || error == EDQUOT;
+    if (is_full && ftruncate(fd, 0) == 0 && ftruncate(fd, HOLE_LEN) == 0 && fsync(fd) == 0) {
+        return;
+    }
+
+    if (unlink(path) != 0 && ftruncate(fd, 0) != 0) {
+        /* The old text stays, and may hide the next crash. */
+    }
+}
+
 static void note(const char *data_dir, const char *state)
 {
     char path[PATH_MAX];
@@ -146,9 +163,9 @@ static void note(const char *data_dir, const char *state)
         return;
     }
 
-    bool written = overwrite(data_dir, fd, state);
-    if (!written && unlink(path) != 0 && ftruncate(fd, 0) != 0) {
-        /* The old text stays, and may hide the next crash. */
+    errno = 0;
+    if (!overwrite(data_dir, fd, state)) {
+        invalidate(path, fd, errno);
     }
     (void)close(fd);
 }
@@ -177,9 +194,10 @@ void clean_shutdown_restore(const char *data_dir, const char *text, size_t len)
         return;
     }
 
+    errno = 0;
     bool written = len > 0 && pwrite(fd, text, len, 0) == (ssize_t)len;
     if (!written || ftruncate(fd, (off_t)len) != 0 || fdatasync(fd) != 0) {
-        (void)unlink(path); /* without the file the end counts as unclean */
+        invalidate(path, fd, errno);
     }
     (void)close(fd);
 }

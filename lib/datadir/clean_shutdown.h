@@ -7,7 +7,8 @@
  * "running" with the id of an earlier boot means that the machine went down before a clean stop, so
  * data that was not synced may be lost. Both texts are synced, but a start does not wait for that:
  * a power failure in its first milliseconds counts as an unclean end. A failed start restores the
- * file, so a power failure stays recorded until a start succeeds.
+ * file, so a power failure stays recorded until a start succeeds. If the disk is too full for a
+ * text, the file becomes one zero byte, which counts as a power failure.
  *
  * The file also reveals a copy of the folder. The copy has another inode number, or a modification
  * time that was set to a time before its birth. This file is used because it changes at each start,
