@@ -12,6 +12,7 @@
 
 #include "file.h"
 #include "lib/base/assert.h"
+#include "lib/base/disk_reserve.h"
 #include "lib/base/encoding.h"
 #include "lib/base/xalloc.h"
 #include "streamit/engine.h"
@@ -56,6 +57,8 @@ void metalog_log_reserve(struct metalog_log *log)
 {
     uint64_t ahead = log->reserved_pos > log->pos ? log->reserved_pos - log->pos : 0;
 
+    (void)disk_reserve_resize(log->dir_fd, log->reserve_bytes);
+
     log->space_low = false;
     if (ahead > log->reserve_bytes / 2) {
         return;
@@ -86,13 +89,14 @@ static int allocate_frame_space(struct metalog_log *log, uint64_t len)
     return sti_errno_status(errno) == STI_E_DISK_FULL ? errno : 0; /* the write reports others */
 }
 
-static void log_init(struct metalog_log *log, const char *dir_path, uint64_t base,
+static void log_init(struct metalog_log *log, int dir_fd, const char *dir_path, uint64_t base,
                      uint64_t reserve_bytes)
 {
     char name[32];
 
     metalog_log_name(name, base);
     *log = (struct metalog_log){.fd = -1,
+                                .dir_fd = dir_fd,
                                 .base = base,
                                 .end_index = base,
                                 .pos = METALOG_LOG_HEADER_LEN,
@@ -110,7 +114,7 @@ int metalog_log_create(struct metalog_log *log, int dir_fd, const char *dir_path
     const char *what = "creating it";
 
     *uncertain = false;
-    log_init(log, dir_path, base, reserve_bytes);
+    log_init(log, dir_fd, dir_path, base, reserve_bytes);
     metalog_log_name(name, base);
     (void)snprintf(tmp, sizeof tmp, "%s.tmp", name);
     sti_command_log_header_put(header, base);
@@ -203,7 +207,7 @@ int metalog_log_open(struct metalog_log *log, int dir_fd, const char *dir_path, 
                      uint64_t reserve_bytes, struct sti_err *err)
 {
     char name[32];
-    log_init(log, dir_path, base, reserve_bytes);
+    log_init(log, dir_fd, dir_path, base, reserve_bytes);
     metalog_log_name(name, base);
 
     int rc;
@@ -474,7 +478,7 @@ static int append_frame(struct metalog_log *log, size_t len)
     return metalog_write_all(log->fd, log->frame + half, len - half, log->pos + half);
 }
 
-int metalog_log_append(struct metalog_log *log, const struct metalog_command *commands,
+static int append_once(struct metalog_log *log, const struct metalog_command *commands,
                        size_t count, bool *uncertain, struct sti_err *err)
 {
     size_t len = METALOG_FRAME_OVERHEAD;
@@ -496,7 +500,6 @@ int metalog_log_append(struct metalog_log *log, const struct metalog_command *co
 
     STI_ASSERT(log->pos % METALOG_SECTOR == 0 && log->end_index >= log->base);
     size_t padded = frame_build(log, commands, count, len);
-    metalog_log_reserve(log);
 
     int error = allocate_frame_space(log, padded);
     if (error != 0) {
@@ -520,7 +523,6 @@ int metalog_log_append(struct metalog_log *log, const struct metalog_command *co
         }
 
         log->reserved_pos = log->pos;
-        metalog_log_reserve(log);
         return rc;
     }
 
@@ -541,6 +543,24 @@ int metalog_log_append(struct metalog_log *log, const struct metalog_command *co
     log->pos += padded;
     log->end_index += count;
     return STI_OK;
+}
+
+int metalog_log_append(struct metalog_log *log, const struct metalog_command *commands,
+                       size_t count, bool *uncertain, struct sti_err *err)
+{
+    struct disk_reserve_use use = {.dir_fd = log->dir_fd};
+    int rc;
+
+    metalog_log_reserve(log);
+    do {
+        rc = append_once(log, commands, count, uncertain, err);
+    } while (disk_reserve_retry(&use, rc == STI_E_DISK_FULL && !*uncertain));
+
+    /* The removal of a partial frame has freed the space after it. */
+    if (log->ready && log->reserved_pos <= log->pos) {
+        metalog_log_reserve(log);
+    }
+    return rc;
 }
 
 void metalog_log_release_reserve(struct metalog_log *log)

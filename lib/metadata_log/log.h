@@ -5,7 +5,9 @@
  * one was synced, so only the last frame of the last file can be incomplete.
  *
  * Space is reserved after the end of the file, so that a command can be committed on a full disk.
- * The reserve survives a stop or a crash. A log belongs to one thread at a time.
+ * That is not enough for btrfs, which needs a new block to change one, nor for the new file of a
+ * note. So the folder also has a reserve of the same size (lib/base/disk_reserve.h). Both survive a
+ * stop or a crash. A log belongs to one thread at a time.
  *
  * "An I/O status" is STI_E_DISK_FULL, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY or STI_E_IO.
  */
@@ -43,6 +45,7 @@ typedef int metalog_visit_fn(void *arg, uint64_t index, const void *command, siz
 
 struct metalog_log {
     int fd;                 /* -1: not open */
+    int dir_fd;             /* borrowed */
     char *path;             /* owned */
     uint64_t base;          /* index of the last command before this file */
     uint64_t end_index;     /* index of the last command; `base` if the file is empty */

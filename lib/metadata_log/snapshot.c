@@ -12,6 +12,7 @@
 #include <unistd.h>
 
 #include "file.h"
+#include "lib/base/disk_reserve.h"
 #include "lib/base/xalloc.h"
 #include "streamit/engine.h"
 #include "streamit/fault.h"
@@ -118,10 +119,7 @@ static int file_write(int dir_fd, const char *dir_path, const char *name, uint64
     int rc = STI_OK;
     *len = 0;
 
-    /* Truncating an empty file would free the space of metalog_note_reserve. */
-    struct stat st;
-    bool is_reserved = fstatat(dir_fd, tmp, &st, 0) == 0 && st.st_size == 0;
-    w.fd = openat(dir_fd, tmp, O_RDWR | O_CREAT | O_CLOEXEC | (is_reserved ? 0 : O_TRUNC), 0640);
+    w.fd = openat(dir_fd, tmp, O_RDWR | O_CREAT | O_TRUNC | O_CLOEXEC, 0640);
     if (w.fd < 0) {
         rc = metalog_io_error(path, err, "creating it", errno);
         goto free_writer;
@@ -266,19 +264,14 @@ int metalog_note_write(int dir_fd, const char *dir_path, const char *name, const
     char file[STI_METADATA_NOTE_MAX + 8];
     uint64_t written;
     (void)snprintf(file, sizeof file, "note-%s", name);
-    return file_write(dir_fd, dir_path, file, 0, note_fill, &note, &written, err);
-}
 
-void metalog_note_reserve(int dir_fd, const char *name, size_t len)
-{
-    char tmp[STI_METADATA_NOTE_MAX + 16];
-    (void)snprintf(tmp, sizeof tmp, "note-%s.tmp", name);
-
-    int fd = openat(dir_fd, tmp, O_RDWR | O_CREAT | O_CLOEXEC, 0640);
-    if (fd >= 0) {
-        (void)fallocate(fd, FALLOC_FL_KEEP_SIZE, 0, (off_t)(METALOG_SNAPSHOT_HEADER_LEN + len));
-        (void)close(fd);
-    }
+    /* A node must write a note to join its cluster, and must join before it can free any space. */
+    struct disk_reserve_use use = {.dir_fd = dir_fd};
+    int rc;
+    do {
+        rc = file_write(dir_fd, dir_path, file, 0, note_fill, &note, &written, err);
+    } while (disk_reserve_retry(&use, rc == STI_E_DISK_FULL));
+    return rc;
 }
 
 int metalog_note_read(int dir_fd, const char *dir_path, const char *name, void **data, size_t *len,

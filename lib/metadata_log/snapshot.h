@@ -39,10 +39,6 @@ int metalog_snapshot_read(int dir_fd, const char *dir_path, uint64_t index, uint
 /* Replace the file "note-<name>" durably. @return STI_OK, an I/O status */
 int metalog_note_write(int dir_fd, const char *dir_path, const char *name, const void *data,
                        size_t len, struct sti_err *err);
-/* Allocate the temporary file of a note's next write, so that a value of `len` bytes can be written
- * on a full disk. The space survives a restart. After a failure, that write only lacks this help.
- * Do not call it during a write of the same note. */
-void metalog_note_reserve(int dir_fd, const char *name, size_t len);
 /* Read a note. The caller frees `*data`. @return STI_E_NOT_FOUND, or as metalog_snapshot_read */
 int metalog_note_read(int dir_fd, const char *dir_path, const char *name, void **data, size_t *len,
                       struct sti_err *err);

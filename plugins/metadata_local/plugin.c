@@ -50,8 +50,8 @@ static const struct sti_option *const local_options[] = {
                    NULL,
                    "A snapshot is also stored when the command log holds this many commands."),
     STI_OPTION_INT(CONF, "log_reserve_bytes", log_reserve_bytes, "1M", 4096, 1 << 30, "bytes",
-                   "Disk space kept allocated ahead of the command log, so that topics can be "
-                   "deleted on a full disk."),
+                   "Disk space kept allocated ahead of the command log, and again in the file "
+                   "`reserve`, so that topics can be deleted on a full disk."),
     STI_OPTION_INT(
         CONF, "proposals_max", proposals_max, "10000", 1, 1000000, NULL,
         "Limit on the commands that wait to be committed. Further ones fail with THROTTLED."),

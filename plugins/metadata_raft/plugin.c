@@ -52,13 +52,7 @@ static int raft_note_put(void *self, const char *name, const void *data, size_t 
                          struct sti_err *err)
 {
     struct quorum *quorum = self;
-    int dir_fd = quorum->raft_log.dir_fd;
-
-    int rc = metalog_note_write(dir_fd, quorum->raft_log.path, name, data, len, err);
-
-    /* A node must write a note to join its cluster, and must join before it can free any space. */
-    metalog_note_reserve(dir_fd, name, len);
-    return rc;
+    return metalog_note_write(quorum->raft_log.dir_fd, quorum->raft_log.path, name, data, len, err);
 }
 
 static int raft_note_get(void *self, const char *name, void **data, size_t *len,
@@ -146,9 +140,10 @@ static const struct sti_option *const options[] = {
     STI_OPTION_INT(CONF, "snapshot_log_entries", snapshot_log_entries, "20000", 16, 100000000, NULL,
                    "A snapshot is also stored after this many entries of the Raft log, or as many "
                    "commands in them, but at least 1,024."),
-    STI_OPTION_INT(CONF, "log_reserve_bytes", log_reserve_bytes, "1M", 4096, 1 << 30, "bytes",
-                   "Disk space kept allocated ahead of the log, so that topics can be deleted on a "
-                   "full disk."),
+    STI_OPTION_INT(
+        CONF, "log_reserve_bytes", log_reserve_bytes, "1M", 4096, 1 << 30, "bytes",
+        "Disk space kept allocated ahead of the log, and again in the file `reserve`, so "
+        "that topics can be deleted on a full disk."),
     STI_OPTION_INT(
         CONF, "proposals_max", proposals_max, "10000", 1, 1000000, NULL,
         "Limit on the commands that wait to be committed. Further ones fail with THROTTLED."),
