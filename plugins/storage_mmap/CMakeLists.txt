@@ -1,6 +1,6 @@
 set(storage_mmap_sources plugin.c folder.c store.c partition.c sizes.c segment.c file.c index.c log.c view.c read.c tail_cache.c time_lookup.c
   flush.c sync_time.c journal.c journal_file.c journal_member.c journal_read.c journal_replay.c
-  truncate.c replace.c recovery.c epochs.c checkpoint.c blob.c disk.c space.c spare.c corruption.c scrub.c verify.c)
+  truncate.c replace.c recovery.c epochs.c checkpoint.c blob.c disk.c space.c reserve.c spare.c corruption.c scrub.c verify.c)
 streamit_plugin(storage_mmap ${storage_mmap_sources} LINK streamit_batch streamit_engine)
 
 # The same sources for the tests, with fault points.

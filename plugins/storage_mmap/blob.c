@@ -57,7 +57,11 @@ int seglog_blob_put(struct sti_storage_partition *part, const char *name, const 
     /* Two writers of one name would use the same temporary file. */
     pthread_mutex_lock(&part->side_mu);
     int dir_fd = seglog_part_dir(part);
-    int rc = dir_fd < 0 ? errno : sti_file_replace(dir_fd, name, data, len, /* durable */ true);
+    struct disk_reserve_use use = seglog_reserve_use(part->store, SEGLOG_TO_CONTINUE);
+    int rc;
+    do {
+        rc = dir_fd < 0 ? errno : sti_file_replace(dir_fd, name, data, len, /* durable */ true);
+    } while (seglog_reserve_retry_errno(part->store, &use, rc));
     seglog_fd_close(dir_fd);
     pthread_mutex_unlock(&part->side_mu);
 

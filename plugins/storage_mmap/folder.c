@@ -49,9 +49,7 @@ static int open_dir(const char *path)
     return open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
 }
 
-/* True if a folder has an entry that is named like a partition, or cannot be listed. With
- * `foreign`, only an entry that lacks the metadata of a partition counts. */
-static bool has_partitions(int dir_fd, bool foreign)
+bool seglog_folder_has_partitions(int dir_fd, bool foreign)
 {
     DIR *dir = seglog_dir_list(dir_fd, ".");
     if (dir == NULL) {
@@ -143,20 +141,20 @@ static int compare(const struct folders *f, const char *link, const char *id, st
         return STI_OK;
     }
 
-    if (f->home_fd >= 0 && has_partitions(f->home_fd, /* foreign */ false)) {
+    if (f->home_fd >= 0 && seglog_folder_has_partitions(f->home_fd, /* foreign */ false)) {
         return sti_err_set(err, STI_E_CONFIG,
                            "%.80s has partitions: move its content to %.80s, or use the folder for "
                            "a new instance",
                            f->home, f->path);
     }
-    if (link == NULL && id != NULL && has_partitions(f->fd, /* foreign */ false)) {
+    if (link == NULL && id != NULL && seglog_folder_has_partitions(f->fd, /* foreign */ false)) {
         return sti_err_set(err, STI_E_CONFIG,
                            "%.100s has partitions of another node or instance: choose another "
                            "folder, or remove its file " ID_FILE " to take them over",
                            f->path);
     }
 
-    if (link == NULL && has_partitions(f->fd, /* foreign */ true)) {
+    if (link == NULL && seglog_folder_has_partitions(f->fd, /* foreign */ true)) {
         return sti_err_set(err, STI_E_CONFIG,
                            "%.100s has other files with a name like TOPIC-NUMBER, which the node "
                            "could delete: choose an empty folder",

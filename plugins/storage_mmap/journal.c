@@ -25,6 +25,7 @@ enum {
     GATHER_DIVISOR = 8,    /* overlapping writers get this part of a sync to join a frame, */
     GATHER_US_MIN = 100,   /* if that is worth a timer */
     GATHER_US_MAX = 2000,
+    BLOCK_BYTES = 4096,
     PAUSE_US = 10000000 /* after a failure */
 };
 
@@ -315,6 +316,7 @@ static void delete_files(struct seglog_journal *journal)
     journal->has_failed = false;
     pthread_mutex_unlock(&journal->mu);
     int rc = seglog_journal_delete(journal);
+    seglog_reserve_for_replay(journal->store, 0);
     pthread_mutex_lock(&journal->mu);
 
     if (rc == 0) {
@@ -429,6 +431,13 @@ static void pace(struct seglog_journal *journal, const struct seglog_frame *fram
     }
 }
 
+/* The space that a replay may need: the entries, and a last block for each partition. */
+static uint64_t replay_bytes(const struct seglog_journal *journal)
+{
+    const struct seglog_journal_file *files = journal->files;
+    return files[0].size + files[1].size + (uint64_t)(files[0].pins + files[1].pins) * BLOCK_BYTES;
+}
+
 /* Write and sync a frame. @return 0 or an errno */
 static int sync_frame(struct seglog_journal *journal, struct seglog_frame *frame)
 {
@@ -446,6 +455,7 @@ static int sync_frame(struct seglog_journal *journal, struct seglog_frame *frame
     if (rc == 0 && retires) {
         seglog_journal_shrink(other, journal->keeps_space ? other->end : 0);
     }
+    seglog_reserve_for_replay(journal->store, replay_bytes(journal));
 
     pthread_mutex_lock(&journal->mu);
     if (rc != 0) {

@@ -51,8 +51,9 @@ static int replay_segment(int dir_fd, const uint8_t *const *entries, size_t coun
         end = MAX(end, (off_t)pos + (off_t)len);
     }
 
+    /* Whatever its cause, a failed sync must not look like a write that can be repeated. */
     if (rc == 0 && fdatasync(fd) != 0) {
-        rc = errno;
+        rc = EIO;
     }
     (void)close(fd);
     return rc;
@@ -60,7 +61,7 @@ static int replay_segment(int dir_fd, const uint8_t *const *entries, size_t coun
 
 /* Replay the entries `first` to `end`, which have one token, if the folder `name` has it.
  * @return 0 or an errno */
-static int replay_group(const struct seglog_store *store, const struct seglog_entries *all,
+static int replay_group(struct seglog_store *store, const struct seglog_entries *all,
                         const char *name, size_t first, size_t end)
 {
     char token[SEGLOG_NAME_LEN];
@@ -81,7 +82,12 @@ static int replay_group(const struct seglog_store *store, const struct seglog_en
                memcmp(all->entries[next], all->entries[i], SEGLOG_ENTRY_POS_AT) == 0) {
             next++;
         }
-        rc = replay_segment(dir_fd, all->entries + i, next - i);
+
+        /* A power failure has returned the blocks of these records to the file system. */
+        struct disk_reserve_use use = seglog_reserve_use(store, SEGLOG_TO_FREE);
+        do {
+            rc = replay_segment(dir_fd, all->entries + i, next - i);
+        } while (seglog_reserve_retry_errno(store, &use, rc));
     }
 
     /* Even the name of a segment that was found may be only in the page cache. */
@@ -97,7 +103,7 @@ static int replay_group(const struct seglog_store *store, const struct seglog_en
 }
 
 /* Replay the entries of the folder `name`. @return 0 or an errno */
-static int replay_named(const struct seglog_store *store, const struct seglog_entries *all,
+static int replay_named(struct seglog_store *store, const struct seglog_entries *all,
                         const char *name)
 {
     char found[NAME_MAX + 1];
@@ -114,7 +120,7 @@ static int replay_named(const struct seglog_store *store, const struct seglog_en
 
 int seglog_replay_partition(struct seglog_journal *journal, const char *name, struct sti_err *err)
 {
-    const struct seglog_store *store = journal->store;
+    struct seglog_store *store = journal->store;
     uint64_t from_number = 0;
     uint64_t to_number = 0;
     bool needed = false;

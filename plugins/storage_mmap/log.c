@@ -304,7 +304,13 @@ int seglog_roll_expired(struct sti_storage_partition *part, struct sti_err *err)
     pthread_mutex_lock(&part->write_mu);
     if (!part->poisoned && !part->corrupt && is_due_to_roll(part, seglog_segment_active(part))) {
         record_boot(part);
-        rc = seglog_roll(part, part->written_end, err);
+
+        /* Only closed segments are uploaded or compacted, which frees space. */
+        struct disk_reserve_use use = seglog_reserve_use(part->store, SEGLOG_TO_CONTINUE);
+        do {
+            rc = seglog_roll(part, part->written_end, err);
+        } while (seglog_reserve_retry(part->store, &use, rc));
+
         if (rc == STI_OK) {
             seglog_flush_request(part, part->written_end);
         }
@@ -840,14 +846,10 @@ static int append_locked(struct sti_storage_partition *part, struct sti_storage_
     return rc;
 }
 
-int seglog_append(struct sti_storage_partition *part, struct sti_storage_append *op)
+/* Make one attempt to append. @return its status, or STI_E_WOULD_BLOCK */
+static int append_once(struct sti_storage_partition *part, struct sti_storage_append *op,
+                       uint64_t len, struct sti_err *err)
 {
-    struct sti_err err = {0};
-    uint64_t len = 0;
-    for (uint32_t i = 0; i < op->batch_count; i++) {
-        len += op->batches[i]->len;
-    }
-
     int rc = STI_OK;
 
     if ((op->flags & STI_APPEND_NO_WAIT) != 0) {
@@ -860,18 +862,40 @@ int seglog_append(struct sti_storage_partition *part, struct sti_storage_append 
         }
     } else {
         /* This may raise the event `synced`, which must run without write_mu. */
-        rc = seglog_flush_group(part, op, len, &err);
+        rc = seglog_flush_group(part, op, len, err);
         pthread_mutex_lock(&part->write_mu);
     }
 
     if (rc == STI_OK) {
-        rc = append_locked(part, op, len, &err);
+        rc = append_locked(part, op, len, err);
     }
 
-    int64_t end = part->written_end;
+    op->written_end = part->written_end;
     pthread_mutex_unlock(&part->write_mu);
+    return rc;
+}
 
-    op->written_end = end;
+int seglog_append(struct sti_storage_partition *part, struct sti_storage_append *op)
+{
+    struct sti_err err = {0};
+    uint64_t len = 0;
+    for (uint32_t i = 0; i < op->batch_count; i++) {
+        len += op->batches[i]->len;
+    }
+
+    int rc = append_once(part, op, len, &err);
+    bool needs_reserve = rc == STI_E_DISK_FULL && (op->flags & STI_APPEND_MAY_USE_RESERVE) != 0;
+    if (rc == STI_E_WOULD_BLOCK || (needs_reserve && (op->flags & STI_APPEND_NO_WAIT) != 0)) {
+        return STI_E_WOULD_BLOCK;
+    }
+
+    if (needs_reserve) {
+        struct disk_reserve_use use = seglog_reserve_use(part->store, SEGLOG_TO_CONTINUE);
+        while (seglog_reserve_retry(part->store, &use, rc)) {
+            rc = append_once(part, op, len, &err);
+        }
+    }
+
     op->bytes_needed = rc == STI_E_DISK_FULL ? len : 0;
 
     if (rc == STI_E_IO) {
@@ -879,6 +903,7 @@ int seglog_append(struct sti_storage_partition *part, struct sti_storage_append 
         seglog_flush_resume(part); /* a failed sync has left the job paused */
     } else if (rc == STI_E_DISK_FULL) {
         sti_metric_add(part->store->metrics.disk_full, 1);
+        seglog_reserve_write_failed(part->store);
     } else if (rc == STI_OK) {
         sti_metric_add(part->store->metrics.appended_bytes, len);
         sti_metric_add(part->store->metrics.appends, 1);

@@ -87,6 +87,7 @@ void seglog_poison(struct sti_storage_partition *part, const struct sti_err *err
     }
 
     seglog_mark_sync_failed(part->store, part->name);
+    seglog_reserve_write_failed(part->store); /* some file systems report a full disk to the sync */
     sti_metric_add(part->store->metrics.poisoned, 1);
     sti_log(part->store->host, STI_LOG_ERROR, "partition_poisoned",
             "a write or sync failed: no appends until the log was read again",
@@ -349,7 +350,7 @@ static int write_first_files(struct sti_storage_partition *part, int dir_fd)
     }
 
     /* An interrupted creation may have left a token too. The open keeps only one. */
-    if (part->settings.flush_policy == STI_FLUSH_COMMIT) {
+    if (part->settings.flush_policy == STI_FLUSH_COMMIT && part->member.token < 0) {
         seglog_token_create(part, dir_fd);
     }
 
@@ -382,10 +383,14 @@ static int other_case_error(const struct sti_storage_partition *part, int status
 
 static int create_folder(struct sti_storage_partition *part, bool set_aside, struct sti_err *err)
 {
+    /* On a full disk, the broker creates only the topics that groups and transactions need. */
+    struct disk_reserve_use use = seglog_reserve_use(part->store, SEGLOG_TO_CONTINUE);
     int dir_fd = -1;
     int rc = seglog_store_sync_name(part->store);
     if (rc == 0) {
-        rc = make_folder(part, set_aside, &dir_fd);
+        do {
+            rc = make_folder(part, set_aside, &dir_fd);
+        } while (seglog_reserve_retry_errno(part->store, &use, rc));
     }
     if (rc == SEGLOG_OTHER_CASE) {
         return other_case_error(part, STI_E_IN_USE, err); /* the broker retries this code */
@@ -396,7 +401,10 @@ static int create_folder(struct sti_storage_partition *part, bool set_aside, str
     }
 
     if (rc == 0) {
-        rc = write_first_files(part, dir_fd);
+        use = seglog_reserve_use(part->store, SEGLOG_TO_CONTINUE);
+        do {
+            rc = write_first_files(part, dir_fd);
+        } while (seglog_reserve_retry_errno(part->store, &use, rc));
     }
 
     seglog_fd_close(dir_fd);
@@ -537,6 +545,7 @@ static int open_named(struct seglog_store *store, const char *name,
     atomic_store(&part->opened, true);
     seglog_flush_opened(part);
     seglog_scrub_add(part);
+    seglog_reserve_adjust(store);
     *out = part;
     return rc;
 }

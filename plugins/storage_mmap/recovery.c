@@ -1023,7 +1023,7 @@ static int recover_log(struct scan *s, struct sti_err *err)
     if (part->log_start > part->written_end) {
         /* Store it too, or the next open would hide the records that are appended now. */
         part->log_start = part->written_end;
-        int saved = seglog_start_write(part, part->log_start);
+        int saved = seglog_start_write_urgently(part, part->log_start);
         if (saved != 0) {
             return sti_err_set(err, sti_errno_status(saved), "%s: start of the log: %s", part->name,
                                strerror(saved));

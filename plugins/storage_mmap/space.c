@@ -13,7 +13,9 @@
  */
 #include <errno.h>
 #include <fcntl.h>
+#include <linux/magic.h>
 #include <string.h>
+#include <sys/statfs.h>
 #include <sys/statvfs.h>
 #include <unistd.h>
 
@@ -31,6 +33,13 @@ uint64_t seglog_space_step(const struct seglog_store *store, uint64_t step)
 {
     uint64_t limit = atomic_load_explicit(&store->free_bytes, memory_order_relaxed) / STEP_DIVISOR;
     return MIN(step, limit);
+}
+
+void seglog_space_start(struct seglog_store *store)
+{
+    /* btrfs frees an extent only as a whole, so what a segment has not used would never return. */
+    struct statfs st;
+    store->no_fallocate = fstatfs(store->dir_fd, &st) == 0 && st.f_type == BTRFS_SUPER_MAGIC;
 }
 
 void seglog_space_unreserve(struct sti_storage_partition *part)
@@ -90,8 +99,8 @@ static void unreserve_all(struct seglog_store *store)
     }
 }
 
-static int read_free_space(struct seglog_store *store, struct sti_storage_space *out,
-                           struct sti_err *err)
+int seglog_space_measure(struct seglog_store *store, struct sti_storage_space *out,
+                         struct sti_err *err)
 {
     struct statvfs st;
     int rc = STI_FAULT("space.statvfs");
@@ -121,6 +130,11 @@ static int read_free_space(struct seglog_store *store, struct sti_storage_space 
         out->free_bytes = MIN(out->free_bytes, (uint64_t)(part * (double)out->total_bytes));
     }
 
+    /* A node that has started without a free inode learns of the limit from a failed write. */
+    bool refused_inode = store->reserve.refusal == ENOSPC && st.f_files > 0 && st.f_favail == 0;
+    bool inodes_limit = out->free_bytes < (uint64_t)st.f_bavail * st.f_frsize || refused_inode;
+    out->limit = inodes_limit ? STI_SPACE_INODES : STI_SPACE_BYTES;
+
     bool had_few_inodes = atomic_exchange(&store->few_inodes, few_inodes);
     if (few_inodes && !had_few_inodes) {
         sti_log(store->host, STI_LOG_WARN, "inodes_low",
@@ -139,7 +153,7 @@ int seglog_space(void *self, struct sti_storage_space *out, struct sti_err *err)
 
     int rc = seglog_disk_check(store, err);
     if (rc == STI_OK) {
-        rc = read_free_space(store, &space, err);
+        rc = seglog_space_measure(store, &space, err);
     }
 
     /* Measure again after the release, so that reservations do not make the disk look full. */
@@ -147,9 +161,12 @@ int seglog_space(void *self, struct sti_storage_space *out, struct sti_err *err)
         space.free_bytes < SCARCE_BYTES && space.free_bytes < space.total_bytes / SCARCE_DIVISOR;
     if (rc == STI_OK && scarce) {
         unreserve_all(store);
-        rc = read_free_space(store, &space, err);
+        rc = seglog_space_measure(store, &space, err);
     }
 
+    if (rc == STI_OK) {
+        seglog_reserve_report(store, &space);
+    }
     sti_result_copy(out, &space);
     return rc;
 }

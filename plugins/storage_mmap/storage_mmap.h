@@ -35,6 +35,7 @@
 #include <sys/uio.h>
 
 #include "lib/base/assert.h"
+#include "lib/base/disk_reserve.h"
 #include "lib/base/list.h"
 #include "lib/base/xalloc.h"
 #include "lib/limits/descriptors.h"
@@ -137,7 +138,7 @@ struct seglog_store {
     struct list_node claim;               /* in the list of folder.c */
     char *claimed;                        /* the real path of the option `folder`, or NULL */
     int dir_fd;                           /* <data_dir>/<instance>, -1 before start */
-    _Atomic bool no_fallocate;            /* the file system does not support fallocate */
+    _Atomic bool no_fallocate;            /* segments reserve no space on this file system */
     _Atomic bool name_synced;             /* this process has synced the folder's name */
     _Atomic bool counts_inodes;           /* the file system has reported a free inode */
     _Atomic bool few_inodes;              /* the last result of seglog_space had few free inodes */
@@ -157,10 +158,18 @@ struct seglog_store {
         _Atomic bool queued;    /* it waits for a thread */
         _Atomic int error;      /* its last result: 0 or an errno */
     } probe;
+    struct { /* reserve.c */
+        struct sti_task task;
+        _Atomic uint32_t requests;     /* the thread that raises it to 1 posts the task */
+        _Atomic uint64_t least_bytes;  /* by the size of the disk; 0: it was not measured yet */
+        _Atomic uint64_t replay_bytes; /* what a replay of the journal may need */
+        _Atomic bool was_refused;      /* a write has found no space, and no probe has since */
+        _Atomic int refusal;           /* 0, or the errno of a probe for which there was room */
+    } reserve;
 
     pthread_mutex_t table_mu; /* protects the hash table of open partitions */
     struct sti_storage_partition *table[SEGLOG_BUCKETS];
-    uint32_t open_count;
+    _Atomic uint32_t open_count;
 
     struct seglog_awaited awaited;
 
@@ -453,6 +462,9 @@ int seglog_folder_claim(struct seglog_store *store, struct sti_err *err);
 void seglog_folder_release(struct seglog_store *store);
 /* Open and lock it as dir_fd. @return also STI_E_IN_USE, STI_E_IO, STI_E_DISK_FULL */
 int seglog_folder_open(struct seglog_store *store, struct sti_err *err);
+/* True if a folder has an entry that is named like a partition, or cannot be listed. With
+ * `foreign`, only an entry that lacks the metadata of a partition counts. */
+bool seglog_folder_has_partitions(int dir_fd, bool foreign);
 /* Read a small file of the folder from the device. @return 0, or the errno of a disk failure */
 int seglog_folder_probe(int dir_fd, bool separate);
 /* Fail if the instance has started without its disk. @return STI_OK, STI_E_IO */
@@ -743,6 +755,8 @@ int seglog_roll(struct sti_storage_partition *part, int64_t base_offset, struct 
  * log-start-offset, which is for tools.
  * @return 0 or an errno */
 int seglog_start_write(struct sti_storage_partition *part, int64_t start);
+/* The same with the reserve, if the log cannot be used otherwise. */
+int seglog_start_write_urgently(struct sti_storage_partition *part, int64_t start);
 
 /* ---- replace.c */
 /* At an open without a checkpoint, check that part->segs has all offsets of the swap files.
@@ -883,6 +897,33 @@ enum { SEGLOG_OTHER_CASE = ENOTUNIQ };
 uint64_t seglog_space_step(const struct seglog_store *store, uint64_t step);
 /* Free the reserved space of the active segment. @locks part->write_mu held */
 void seglog_space_unreserve(struct sti_storage_partition *part);
+
+/* Get the size and the free space as the file system reports them. @return STI_OK, STI_E_IO */
+int seglog_space_measure(struct seglog_store *store, struct sti_storage_space *out,
+                         struct sti_err *err);
+/* Decide at the start whether segments reserve space. */
+void seglog_space_start(struct seglog_store *store);
+
+/* ---- reserve.c. Any thread. */
+enum seglog_need {
+    SEGLOG_TO_FREE,    /* the operation frees space or opens a log: it may use all of the reserve */
+    SEGLOG_TO_CONTINUE /* it stores the progress of readers: it leaves the share of the others */
+};
+/* Prepare the attempts of an operation that may use the reserve. */
+struct disk_reserve_use seglog_reserve_use(const struct seglog_store *store, enum seglog_need need);
+/* Like disk_reserve_retry, for an attempt that has ended with the STI_* code `status`. */
+bool seglog_reserve_retry(struct seglog_store *store, struct disk_reserve_use *use, int status);
+/* The same for one that has ended with 0 or an errno. */
+bool seglog_reserve_retry_errno(struct seglog_store *store, struct disk_reserve_use *use,
+                                int error);
+/* A write has failed, perhaps for lack of space. Find out in the background. */
+void seglog_reserve_write_failed(struct seglog_store *store);
+/* Set the space that a replay of the journal may need. */
+void seglog_reserve_for_replay(struct seglog_store *store, uint64_t bytes);
+/* Have the reserve adjusted in the background: space was freed, or partitions came or went. */
+void seglog_reserve_adjust(struct seglog_store *store);
+/* Add what is known of the reserve and of failed writes to a measurement. */
+void seglog_reserve_report(struct seglog_store *store, struct sti_storage_space *space);
 
 /* ---- spare.c */
 /* Count an append of `len` bytes, and start the job if the partition is fast.

@@ -144,6 +144,7 @@ static void removal_run(struct sti_task *task)
     struct seglog_store *store = job->store;
 
     remove_folder(store, job->name);
+    seglog_reserve_adjust(store);
     free(job);
     fair_queue_leave(&store->fair_queue, REMOVALS_CLIENT_KEY);
     sti_work_end(store->work);
@@ -321,10 +322,13 @@ static int rename_for_removal(struct seglog_store *store, const char *name,
     if (rc != 0) {
         return rc;
     }
-    if (renameat(store->dir_fd, name, store->dir_fd, deleted) != 0) {
-        return errno;
-    }
-    return 0;
+
+    /* The folder above may have to grow for the new name. */
+    struct disk_reserve_use use = seglog_reserve_use(store, SEGLOG_TO_FREE);
+    do {
+        rc = renameat(store->dir_fd, name, store->dir_fd, deleted) == 0 ? 0 : errno;
+    } while (seglog_reserve_retry_errno(store, &use, rc));
+    return rc;
 }
 
 /* The folder `name` is gone, so the journal need not keep its entries. */
@@ -536,6 +540,7 @@ int seglog_store_start(struct seglog_store *store, struct sti_err *err)
     }
 
     read_boot_id(store);
+    seglog_space_start(store);
     rc = seglog_journal_start(store, err);
     if (rc != STI_OK) {
         (void)close(store->dir_fd);

@@ -2,7 +2,7 @@
  * (reset).
  *
  * A trim stores the new log start offset and then deletes the segments below it. On a full disk it
- * stores the offset in the name of an empty file.
+ * stores the offset in the name of an empty file. All three may use the reserve (reserve.c).
  *
  * A truncation first removes the affected segments from the checkpoint, durably. It then deletes
  * the later segments from the end backwards, and shortens the segment that holds the offset. If
@@ -87,8 +87,19 @@ int seglog_start_write(struct sti_storage_partition *part, int64_t start)
     return rc;
 }
 
-/* Store the log start offset in the name of an empty file. That needs no free block, so a trim can
- * free space on a full disk.
+int seglog_start_write_urgently(struct sti_storage_partition *part, int64_t start)
+{
+    struct disk_reserve_use use = seglog_reserve_use(part->store, SEGLOG_TO_FREE);
+    int rc;
+
+    do {
+        rc = seglog_start_write(part, start);
+    } while (seglog_reserve_retry_errno(part->store, &use, rc));
+    return rc;
+}
+
+/* Store the log start offset in the name of an empty file. On most file systems that needs no free
+ * block, so a trim can free space even if the reserve is gone.
  * @return 0 or an errno */
 static int start_mark(struct sti_storage_partition *part, int64_t start)
 {
@@ -144,6 +155,22 @@ static int move_start(struct sti_storage_partition *part, int64_t new_start, str
     return STI_OK;
 }
 
+/* Close the active segment, all of whose records are trimmed. After a failure it stays. */
+static void close_trimmed(struct sti_storage_partition *part)
+{
+    struct disk_reserve_use use = seglog_reserve_use(part->store, SEGLOG_TO_FREE);
+    int rc;
+
+    do {
+        rc = seglog_roll(part, part->written_end, NULL);
+    } while (seglog_reserve_retry(part->store, &use, rc));
+
+    /* A replay may restore a part of the old segment. Only the new name then marks the end. */
+    if (rc == STI_OK && part->member.has_entries) {
+        (void)seglog_part_dir_sync(part);
+    }
+}
+
 static int trim_locked(struct sti_storage_partition *part, int64_t new_start, struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&part->write_mu);
@@ -164,10 +191,7 @@ static int trim_locked(struct sti_storage_partition *part, int64_t new_start, st
     /* The active segment is never deleted, so close it if all its records are trimmed. */
     bool trims_active = new_start == part->written_end && seglog_segment_active(part)->size > 0;
     if (trims_active && !part->poisoned && !part->corrupt) {
-        /* A replay may restore a part of the old segment. Only the new name then marks the end. */
-        if (seglog_roll(part, part->written_end, NULL) == STI_OK && part->member.has_entries) {
-            (void)seglog_part_dir_sync(part);
-        }
+        close_trimmed(part);
     }
 
     /* Errors are ignored: the next open deletes what is left below the log start. */
@@ -188,8 +212,13 @@ static int trim_locked(struct sti_storage_partition *part, int64_t new_start, st
 
 int seglog_trim(struct sti_storage_partition *part, int64_t new_start, struct sti_err *err)
 {
+    struct disk_reserve_use use = seglog_reserve_use(part->store, SEGLOG_TO_FREE);
+    int rc;
+
     pthread_mutex_lock(&part->write_mu);
-    int rc = trim_locked(part, new_start, err);
+    do {
+        rc = trim_locked(part, new_start, err);
+    } while (seglog_reserve_retry(part->store, &use, rc));
     pthread_mutex_unlock(&part->write_mu);
     return rc;
 }
@@ -636,7 +665,11 @@ static int run_locked(int (*fn)(struct sti_storage_partition *, int64_t, struct 
 
     pthread_mutex_lock(&part->write_mu);
     seglog_flush_pause(part);
-    int rc = fn(part, offset, &failure);
+    struct disk_reserve_use use = seglog_reserve_use(part->store, SEGLOG_TO_FREE);
+    int rc;
+    do {
+        rc = fn(part, offset, &failure);
+    } while (seglog_reserve_retry(part->store, &use, part->poisoned ? STI_E_IO : rc));
     seglog_flush_resume(part);
     pthread_mutex_unlock(&part->write_mu);
 
@@ -693,7 +726,7 @@ static int store_reset(struct sti_storage_partition *part, int64_t offset)
     }
 
     part->recovery_point = offset;
-    return seglog_start_write(part, offset);
+    return seglog_start_write_urgently(part, offset);
 }
 
 /* Empty the checkpoint, delete the segments, and then store the new log start offset. A crash in
