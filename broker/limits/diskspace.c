@@ -33,6 +33,7 @@ enum {
     RESERVE_FLOOR_MAX = 4 << 20, /* see broker_disk_has_reserve */
     RESERVE_PART = 16,           /* each client may write at least this part of a low reserve */
     RESERVE_RETRY_MS = 1000,
+    COMMIT_BYTES = 4096,      /* a disk without this much reserve takes no commit */
     COPY_PAUSE_US = 10000000, /* a paused copy tries again sooner, unless it has ended */
     RETRY_MS_MIN = 20,
     RETRY_MS_MAX = 5000,
@@ -89,9 +90,55 @@ static void health_set(const struct broker_disk *disk, int level, const char *de
                  level == BROKER_DISK_READ_ONLY ? STI_HEALTH_DEGRADED : STI_HEALTH_OK, detail);
 }
 
-/* Log a change of level, and set the health conditions. Only `check` leads here. */
-static void level_report(struct broker_disk *disk, int level, uint64_t free_bytes,
-                         const struct broker_disk_limits *limits)
+static const char *limit_name(const struct broker_disk *disk)
+{
+    switch (disk->limit) {
+    case STI_SPACE_INODES:
+        return "inodes";
+    case STI_SPACE_QUOTA:
+        return "quota";
+    default:
+        return "bytes";
+    }
+}
+
+/* Say what a disk lacks, if that is not bytes. @return NULL if it is */
+static const char *shortage(const struct broker_disk *disk)
+{
+    switch (disk->limit) {
+    case STI_SPACE_INODES:
+        return "has too few free inodes (see df -i)";
+    case STI_SPACE_QUOTA:
+        return "has used up its disk quota";
+    default:
+        return NULL;
+    }
+}
+
+/* Set the health conditions, with the figures of the last measurement. */
+static void level_show(const struct broker_disk *disk, int level, uint64_t until)
+{
+    char detail[192] = "";
+    const char *name = disk->storage.name;
+    const char *effect = level == BROKER_DISK_READ_ONLY ? "refused" : "slowed";
+    bool stops_groups =
+        level == BROKER_DISK_READ_ONLY && !broker_disk_has_reserve(disk, COMMIT_BYTES);
+    const char *groups = stops_groups ? ", and groups can neither join nor commit" : "";
+
+    if (shortage(disk) != NULL) {
+        (void)snprintf(detail, sizeof detail, "storage %.50s %s; appends are %s%s", name,
+                       shortage(disk), effect, groups);
+    } else {
+        (void)snprintf(detail, sizeof detail,
+                       "storage %.50s has %" PRIu64 " bytes free; appends are %s until %" PRIu64
+                       " are free%s",
+                       name, atomic_load(&disk->free_bytes), effect, until, groups);
+    }
+    health_set(disk, level, detail);
+}
+
+/* Log a change of level. Only `check` leads here. */
+static void level_log(struct broker_disk *disk, int level, uint64_t until)
 {
     static const struct {
         const char *event, *msg;
@@ -107,18 +154,10 @@ static void level_report(struct broker_disk *disk, int level, uint64_t free_byte
                                    "deletions and retention continue",
                                    STI_LOG_ERROR},
     };
-    const struct sti_host *host = disk->broker->host;
-    const char *name = disk->storage.name;
-    char detail[192];
-    uint64_t until = level == BROKER_DISK_READ_ONLY ? limits->refuse_until : limits->throttle_until;
 
-    (void)snprintf(detail, sizeof detail,
-                   "storage %.50s has %" PRIu64 " bytes free; appends are %s until %" PRIu64
-                   " are free",
-                   name, free_bytes, level == BROKER_DISK_READ_ONLY ? "refused" : "slowed", until);
-    health_set(disk, level, detail);
-    sti_log(host, events[level].log_level, events[level].event, events[level].msg,
-            STI_F_STR("storage", name), STI_F_UINT("free_bytes", free_bytes),
+    sti_log(disk->broker->host, events[level].log_level, events[level].event, events[level].msg,
+            STI_F_STR("storage", disk->storage.name), STI_F_STR("limit", limit_name(disk)),
+            STI_F_UINT("free_bytes", atomic_load(&disk->free_bytes)),
             STI_F_UINT("total_bytes", atomic_load(&disk->total_bytes)),
             STI_F_UINT("until_bytes", until));
 }
@@ -132,10 +171,16 @@ static bool level_update(struct broker_disk *disk, const struct sti_storage_spac
     broker_disk_limits(&disk->broker->limits->conf->disk, space->total_bytes, &limits);
     int level = disk->enforced ? broker_disk_next_level(previous, space->free_bytes, &limits)
                                : (int)BROKER_DISK_NORMAL;
+    if (disk->enforced && (space->flags & STI_SPACE_REFUSES_WRITES) != 0) {
+        level = BROKER_DISK_READ_ONLY;
+    }
+
     uint64_t next = level == BROKER_DISK_NORMAL ? limits.throttle_below : limits.refuse_below;
     uint64_t distance = space->free_bytes > next ? (space->free_bytes - next) / CHECK_PART : 0;
     atomic_store(&disk->total_bytes, space->total_bytes);
     atomic_store(&disk->free_bytes, space->free_bytes);
+    atomic_store(&disk->set_aside_bytes, space->reserve_bytes);
+    atomic_store(&disk->limit, space->limit);
     atomic_store(&disk->refuse_below, limits.refuse_below);
     atomic_store(&disk->refuse_until, limits.refuse_until);
     atomic_store(&disk->gap_bytes, limits.throttle_below - limits.refuse_below);
@@ -158,8 +203,12 @@ static bool level_update(struct broker_disk *disk, const struct sti_storage_spac
     sti_metric_set(disk->total_metric, space->total_bytes);
     sti_metric_set(disk->level_metric, (uint64_t)level);
 
+    uint64_t until = level == BROKER_DISK_READ_ONLY ? limits.refuse_until : limits.throttle_until;
+    if (level != previous || level != BROKER_DISK_NORMAL) {
+        level_show(disk, level, until);
+    }
     if (level != previous) {
-        level_report(disk, level, space->free_bytes, &limits);
+        level_log(disk, level, until);
     }
     return level > previous;
 }
@@ -502,6 +551,12 @@ uint64_t broker_disk_free_bytes(const struct broker_disk *disk)
 /* Describe a full disk in `err`. Returns STI_E_DISK_FULL. */
 static int disk_full_error(const struct broker_disk *disk, uint64_t bytes, struct sti_err *err)
 {
+    if (shortage(disk) != NULL) {
+        return sti_err_set(err, STI_E_DISK_FULL,
+                           "%" PRIu64 " bytes are needed, but storage %.40s %s", bytes,
+                           disk->storage.name, shortage(disk));
+    }
+
     uint64_t until = atomic_load(&disk->refuse_until);
     uint64_t needed = bytes + atomic_load(&disk->refuse_below);
     if (atomic_load(&disk->level) != BROKER_DISK_READ_ONLY && until < needed) {
@@ -660,17 +715,23 @@ int broker_disk_check_copy(struct broker_disk *disk, uint64_t bytes, struct sti_
     return STI_OK;
 }
 
+/* True if `bytes` are free, beside what is left for deletions. */
+static bool has_free_reserve(const struct broker_disk *disk, uint64_t bytes)
+{
+    uint64_t quarter = atomic_load(&disk->refuse_below) / 4;
+    return broker_disk_free_bytes(disk) >= bytes + MIN(quarter, (uint64_t)RESERVE_FLOOR_MAX);
+}
+
 bool broker_disk_has_reserve(const struct broker_disk *disk, uint64_t bytes)
 {
-    uint64_t quarter = disk == NULL ? 0 : atomic_load(&disk->refuse_below) / 4;
     return disk != NULL &&
-           broker_disk_free_bytes(disk) >= bytes + MIN(quarter, (uint64_t)RESERVE_FLOOR_MAX);
+           (has_free_reserve(disk, bytes) || atomic_load(&disk->set_aside_bytes) > bytes);
 }
 
 bool broker_disk_reserve_is_low(const struct broker_disk *disk)
 {
     return disk != NULL && atomic_load(&disk->level) == BROKER_DISK_READ_ONLY &&
-           !broker_disk_has_reserve(disk, atomic_load(&disk->refuse_below) / 2);
+           !has_free_reserve(disk, atomic_load(&disk->refuse_below) / 2);
 }
 
 /* Return the disk of the internal topics if its reserve is low, or NULL. */
@@ -767,6 +828,12 @@ int broker_disk_check_create(struct broker *broker, const char *storage, const c
     struct broker_disk *disk = broker_disk_find(broker, storage);
     if (disk == NULL || atomic_load(&disk->level) != BROKER_DISK_READ_ONLY) {
         return STI_OK;
+    }
+
+    if (shortage(disk) != NULL) {
+        return sti_err_set(err, STI_E_DISK_FULL,
+                           "topic %.80s: no partitions can be created while storage %.40s %s",
+                           topic, disk->storage.name, shortage(disk));
     }
 
     return sti_err_set(err, STI_E_DISK_FULL,

@@ -12,7 +12,10 @@
  * reserved for them.
  *
  * The space below the read-only threshold is the *reserve*. Coordinators and markers use it too.
- * Its second half is for ending transactions, and each client may write only a share of it.
+ * Its second half is for ending transactions, and each client may write only a share of it. If
+ * another program has taken that space, they use what storage has set aside.
+ *
+ * A disk is also read-only while storage reports that writes fail, as under a quota.
  *
  * Replicas that move to this node pause above both levels, so that they never stop producers.
  *
@@ -104,6 +107,8 @@ struct broker_disk {
     _Atomic int level;
     _Atomic bool tight;                       /* see broker_disk_is_tight */
     _Atomic uint64_t total_bytes, free_bytes; /* at the last check */
+    _Atomic uint64_t set_aside_bytes;         /* the same: `reserve_bytes` of storage */
+    _Atomic int limit;                        /* the same: enum sti_space_limit */
     _Atomic uint64_t appended_bytes;          /* since the last check */
     _Atomic uint64_t check_after_bytes;       /* check again when appended_bytes reaches this */
     _Atomic uint64_t next_us;                 /* while throttled: when the next append is allowed */
@@ -211,7 +216,8 @@ int broker_disk_check_copy(struct broker_disk *disk, uint64_t bytes, struct sti_
 /* Estimate the free bytes: the last measurement, less what was appended since. Any thread. */
 uint64_t broker_disk_free_bytes(const struct broker_disk *disk);
 /* True if internal topics and markers may use `bytes` of the space below the read-only
- * threshold. They leave a quarter of that space free, but at most 4 MiB. Any thread. */
+ * threshold. They leave a quarter of that space free, but at most 4 MiB, unless storage has set
+ * enough aside for them. Any thread. */
 bool broker_disk_has_reserve(const struct broker_disk *disk, uint64_t bytes);
 /* True if the disk is read-only, and half of its reserve is used. Any thread. */
 bool broker_disk_reserve_is_low(const struct broker_disk *disk);

@@ -263,10 +263,11 @@ static int append_assign_offsets(struct broker_partition *part, struct sti_err *
     return STI_OK;
 }
 
-/* True if the active append may use the space below the read-only threshold. Consumers must be able
- * to commit, and transactions to end: retention waits for that. A follower needs the batches before
- * a marker too, and may use half of the space for them. */
-static bool may_use_reserve(const struct broker_partition *part)
+/* Find out whether the active append may use the space below the read-only threshold. Consumers
+ * must be able to commit, and transactions to end: retention waits for that. A follower needs the
+ * batches before a marker too, and may use half of the space for them.
+ * @param kept_bytes  out: what it must leave of that space */
+static bool may_use_reserve(const struct broker_partition *part, uint64_t *kept_bytes)
 {
     uint32_t all = UINT32_MAX;
     uint32_t any = 0;
@@ -276,22 +277,13 @@ static bool may_use_reserve(const struct broker_partition *part)
         any |= batch->header.attributes;
     }
 
-    bool state_topic = catalog_is_state_topic(part->topic);
-    if (state_topic) {
-        atomic_store(&part->disk->has_state_topic, true);
-    }
-    if (state_topic || (all & STI_BATCH_CONTROL) != 0) {
-        return broker_disk_has_reserve(part->disk, part->appending.bytes);
+    *kept_bytes = 0;
+    if (catalog_is_state_topic(part->topic) || (all & STI_BATCH_CONTROL) != 0) {
+        return true;
     }
 
-    bool follows_transaction =
-        (any & STI_BATCH_TRANSACTIONAL) != 0 && part->appending.batches->replicated;
-    if (!follows_transaction) {
-        return false;
-    }
-
-    uint64_t kept_bytes = atomic_load(&part->disk->refuse_below) / 2;
-    return broker_disk_has_reserve(part->disk, part->appending.bytes + kept_bytes);
+    *kept_bytes = atomic_load(&part->disk->refuse_below) / 2;
+    return (any & STI_BATCH_TRANSACTIONAL) != 0 && part->appending.batches->replicated;
 }
 
 /* Check that the disk has space for a replica that a move has added. Replication repeats the append
@@ -318,11 +310,27 @@ static int check_disk(struct broker_partition *part, struct sti_err *err)
     }
 
     int rc = broker_disk_check_append(part->disk, part->appending.bytes, err);
-    if (rc == STI_E_DISK_FULL && may_use_reserve(part)) {
-        sti_err_clear(err);
-        return STI_OK;
+    uint64_t kept_bytes;
+    if (part->disk == NULL || !may_use_reserve(part, &kept_bytes)) {
+        return rc;
     }
-    return rc;
+
+    /* Another program may fill the disk between two measurements. */
+    if (kept_bytes == 0) {
+        part->appending.op.flags |= STI_APPEND_MAY_USE_RESERVE;
+    }
+    if (rc != STI_E_DISK_FULL) {
+        return rc;
+    }
+
+    if (catalog_is_state_topic(part->topic)) {
+        atomic_store(&part->disk->has_state_topic, true);
+    }
+    if (!broker_disk_has_reserve(part->disk, part->appending.bytes + kept_bytes)) {
+        return rc;
+    }
+    sti_err_clear(err);
+    return STI_OK;
 }
 
 /* Pass the batches of the active append to storage. @thread strand */

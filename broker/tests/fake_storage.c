@@ -826,7 +826,10 @@ static int fake_space(void *self, struct sti_storage_space *out, struct sti_err 
     int rc = fs->space_status;
     *out = (struct sti_storage_space){.struct_size = sizeof *out,
                                       .total_bytes = rc == STI_OK ? fs->space_total : 0,
-                                      .free_bytes = rc == STI_OK ? fs->space_free : 0};
+                                      .free_bytes = rc == STI_OK ? fs->space_free : 0,
+                                      .reserve_bytes = fs->space_reserve,
+                                      .limit = fs->space_limit,
+                                      .flags = fs->space_flags};
     fs->spaces++;
     pthread_cond_broadcast(&fs->changed);
     pthread_mutex_unlock(&fs->mu);

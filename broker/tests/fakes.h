@@ -75,7 +75,10 @@ struct fake_storage {
     unsigned append_slow_us;          /* the call of append takes so long */
     unsigned append_delay_us;         /* with hold_appends false: complete on a thread of its own */
     uint64_t space_total, space_free; /* the result of `space` */
-    bool space_shrinks;               /* appends reduce space_free */
+    uint64_t space_reserve;
+    int32_t space_limit;
+    uint32_t space_flags;
+    bool space_shrinks; /* appends reduce space_free */
     int space_status;
     bool lose_between_lists; /* a removal is under way while `list` is called */
     /* what happened, @locks mu */

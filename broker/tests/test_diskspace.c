@@ -14,7 +14,6 @@ enum { TOTAL = 1000000, LOOK_MS = 10 };
 static struct {
     pthread_mutex_t mu;
     char low[192], full[192];
-    unsigned changes;
 } health = {.mu = PTHREAD_MUTEX_INITIALIZER};
 
 static void note_health(void *ctx, const char *condition, int level, const char *detail)
@@ -28,7 +27,6 @@ static void note_health(void *ctx, const char *condition, int level, const char 
     if (at != NULL) {
         assert_true(level == STI_HEALTH_OK || level == STI_HEALTH_DEGRADED);
         (void)snprintf(at, sizeof health.low, "%s", level == STI_HEALTH_OK ? "" : detail);
-        health.changes++;
     }
     pthread_mutex_unlock(&health.mu);
 }
@@ -47,7 +45,6 @@ static struct fixture *ladder_new(void)
 
     memset(health.low, 0, sizeof health.low);
     memset(health.full, 0, sizeof health.full);
-    health.changes = 0;
     fix->host.health = note_health;
     fix->conf.limits.disk.check_interval_ms = LOOK_MS;
     fix->conf.limits.disk.slowdown_ms = 0;
@@ -253,16 +250,50 @@ static void test_tells_of_crossings(void **state)
 
     free_bytes(fix, 1, BROKER_DISK_READ_ONLY);
     expect_health("", "storage storage_mmap has 1 bytes free; appends are refused until 62500 are "
+                      "free, and groups can neither join nor commit");
+
+    /* The text follows each measurement. */
+    free_bytes(fix, 62499, BROKER_DISK_READ_ONLY);
+    expect_health("", "storage storage_mmap has 62499 bytes free; appends are refused until 62500 "
+                      "are free");
+
+    FAKE_SET(fix->fs, space_reserve, 65536);
+    free_bytes(fix, 1, BROKER_DISK_READ_ONLY);
+    expect_health("", "storage storage_mmap has 1 bytes free; appends are refused until 62500 are "
                       "free");
 
-    free_bytes(fix, 62499, BROKER_DISK_READ_ONLY);
-    free_bytes(fix, 1, BROKER_DISK_READ_ONLY);
     free_bytes(fix, TOTAL, BROKER_DISK_NORMAL);
     expect_health("", "");
     assert_int_equal(test_host_logged(fix->th, "disk_low"), 1);
     assert_int_equal(test_host_logged(fix->th, "disk_full"), 1);
     assert_int_equal(test_host_logged(fix->th, "disk_room"), 1);
-    assert_int_equal(health.changes, 6);
+}
+
+static void test_names_the_cause(void **state)
+{
+    struct fixture *fix = *state;
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+
+    FAKE_SET(fix->fs, space_limit, STI_SPACE_INODES);
+    free_bytes(fix, 90000, BROKER_DISK_THROTTLED);
+    expect_health("storage storage_mmap has too few free inodes (see df -i); appends are slowed",
+                  "");
+
+    /* The results of writes count, however much seems to be free. */
+    FAKE_SET(fix->fs, space_limit, STI_SPACE_QUOTA);
+    FAKE_SET(fix->fs, space_flags, STI_SPACE_REFUSES_WRITES);
+    free_bytes(fix, TOTAL, BROKER_DISK_READ_ONLY);
+    expect_health("", "storage storage_mmap has used up its disk quota; appends are refused");
+
+    struct sti_produce_row row = produce_one(fix, "t", 100);
+    assert_int_equal(row.status, STI_E_DISK_FULL);
+    assert_non_null(strstr(row.err.msg, "storage storage_mmap has used up its disk quota"));
+
+    FAKE_SET(fix->fs, space_flags, 0);
+    free_bytes(fix, TOTAL, BROKER_DISK_NORMAL);
+    expect_health("", "");
+    assert_int_equal(produce_one(fix, "t", 100).status, STI_OK);
+    assert_false(fake_storage_get(fix->fs, &fix->fs->append_flags) & STI_APPEND_MAY_USE_RESERVE);
 }
 
 /* Rows that were queued in better times are refused on the strand; storage never sees them. */
@@ -712,6 +743,7 @@ int main(void)
         cmocka_unit_test(test_steps_do_not_flap),
         TEST(refuses_and_resumes),
         TEST(tells_of_crossings),
+        TEST(names_the_cause),
         TEST(queued_rows),
         TEST_UNSTARTED(looks_by_bytes),
         TEST(storage_says_full),

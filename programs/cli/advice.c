@@ -2,7 +2,8 @@
 #include "advice.h"
 
 static const char free_disk[] =
-    "Enlarge the disk, or lower retention.ms or retention.bytes of large topics. Tiered topics "
+    "Enlarge the disk or its quota, or lower retention.ms or retention.bytes of large topics. "
+    "Tiered topics "
     "free their space as soon as they can upload. If nothing is freed, end old transactions with "
     "`streamit transaction abort`, and set min.insync.replicas=1 on topics that are below it, "
     "until their replicas are in sync. `streamit topic delete` always frees space.";

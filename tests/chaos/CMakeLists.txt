@@ -4,6 +4,7 @@ streamit_release_cases(chaos fault_points LABELS chaos CASES Release)
 streamit_scripts(chaos declared move_crashes LABELS chaos)
 streamit_scripts(chaos damage kill_points LABELS chaos TIMEOUT 1800)
 streamit_scripts(chaos cluster groups lost_acks copy mqtt_fleet disk_full transaction_loss LABELS chaos TIMEOUT 3600)
+streamit_scripts(chaos disk_reserve LABELS chaos TIMEOUT 3600)
 
 # These repeat a history hundreds of times, or exhaust memory maps, which the sanitizers need themselves.
 streamit_scripts(chaos power io_errors LABELS chaos release TIMEOUT 3600)
