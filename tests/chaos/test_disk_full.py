@@ -17,7 +17,8 @@ import unittest
 
 import harness
 from cluster import ClusterCase
-from small_disks import LINE, MIB, DiskTest
+from file_systems import MIB
+from small_disks import LINE, DiskTest
 
 ROUNDS = 100 if harness.FULL else 8
 ROUNDS_EXT4 = 100 if harness.FULL else 2
@@ -212,9 +213,7 @@ class OtherWriters(DiskTest):
         harness.until("retention", lambda: len(node.segments(topics[12], 0)) <= 2)
         for topic in topics[13:]:
             self.assertEqual(self.consume(node, topic), data)
-        for name in os.listdir(self.mount):
-            if name != "data" and os.path.isfile(os.path.join(self.mount, name)):
-                self.unfill(name)
+        self.unfill()
         harness.until("room", lambda: self.level(node) == 0)
         self.produce(node, topics[13], b"more\n")
         self.assertEqual(self.consume(node, topics[13]), data + b"more\n")

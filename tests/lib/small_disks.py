@@ -3,10 +3,12 @@
 import os
 import re
 import subprocess
+import uuid
 
+import faultfs
 import harness
+from file_systems import MIB, Disk
 
-MIB = 1 << 20
 LINE = 1000
 # Before the write, or by the file system itself, when what was measured went to others meanwhile.
 REFUSED = re.compile(
@@ -19,32 +21,18 @@ class DiskTest(harness.TestCase):
 
     def setUp(self):
         super().setUp()
-        if not harness.own_mounts():
-            self.skipTest("this machine does not let us mount a small file system (root, and a mount namespace)")
         self.mount = self.path("disk")
-        self.mounted = False
-        os.mkdir(self.mount)
-        self.addCleanup(self._unmount)
 
     def make_disk(self, kind, mib):
-        if kind == "tmpfs":
-            subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={mib}m", "streamit-test", self.mount], check=True)
-        else:
-            if not os.path.exists("/dev/loop-control"):
-                self.skipTest("this machine has no loop devices to mount an ext4 image with")
-            image = self.path("disk.img")
-            with open(image, "wb") as file:
-                file.truncate(mib * MIB)
-            subprocess.run(["mkfs.ext4", "-q", "-F", image], check=True)
-            subprocess.run(["mount", "-o", "loop", image, self.mount], check=True)
-        self.mounted = True
+        """`kind` is "tmpfs", or one of `file_systems.KINDS`."""
+        self.disk = Disk(self.mount, kind, mib)
+        self.addCleanup(self.disk.close)
+        self.addCleanup(self._stop_nodes)
 
-    def _unmount(self):
+    def _stop_nodes(self):
         for node in self.nodes:
             if node.process is not None:
                 self.assertEqual(node.stop(), 0)
-        if self.mounted:
-            subprocess.run(["umount", self.mount], check=True)
 
     def node_on_disk(self, sets=()):
         node = self.node(sets=list(sets))
@@ -54,33 +42,32 @@ class DiskTest(harness.TestCase):
     # ---- the disk
 
     def free(self):
-        stat = os.statvfs(self.mount)
-        return stat.f_bavail * stat.f_frsize
+        return self.disk.free()
 
     def total(self):
-        """The size as a node counts it: without the blocks that the file system reserves."""
-        stat = os.statvfs(self.mount)
-        reserved = stat.f_bfree - stat.f_bavail
-        return (stat.f_blocks - reserved) * stat.f_frsize
+        return self.disk.total()
 
     def fill(self, name, leave=0):
-        """Write to a file until only `leave` bytes are free; 0: until not one byte more can be written."""
-        fd = os.open(os.path.join(self.mount, name), os.O_WRONLY | os.O_CREAT | os.O_APPEND)
-        try:
-            block = MIB
-            while block > 0:
-                room = self.free() - leave if leave else block
-                if room <= 0:
-                    break
-                try:
-                    os.write(fd, bytes(min(block, room)))
-                except OSError:
-                    block //= 16
-        finally:
-            os.close(fd)
+        self.disk.fill(name, leave)
 
-    def unfill(self, name):
-        os.unlink(os.path.join(self.mount, name))
+    def unfill(self, *names):
+        self.disk.unfill(*names)
+
+    def lose_power(self):
+        """End the nodes, and lose what they have not synced. Their next start sees a new boot ID."""
+        if not faultfs.available():
+            self.skipTest("no fault layer in this build")
+
+        for node in self.nodes:
+            if node.process is not None:
+                node.kill()
+        self.disk.cut_power()
+        self.disk.boot()
+
+        layer = faultfs.Layer(self.folder, self.mount, boot_id=str(uuid.uuid4()))
+        self.addCleanup(layer.close)
+        for node in self.nodes:
+            node.prefix = layer.prefix()
 
     # ---- the node
 
