@@ -21,6 +21,7 @@ set(STREAMIT_QUICK_TESTS
   integration_forwarder_http  # records go to a URL
   cluster_failover            # replication, and kill -9 of a leader
   chaos_lost_acks             # no loss and no duplicate under random faults
+  chaos_failed_writes         # no loss after a failed write
   cluster_tiering             # tiered storage, and a restore from the store alone
   integration_console         # the web console
   security_users              # TLS and users

@@ -13,6 +13,7 @@
 #include "file.h"
 #include "lib/base/assert.h"
 #include "lib/base/encoding.h"
+#include "lib/base/rewrite.h"
 #include "lib/base/xalloc.h"
 #include "streamit/engine.h"
 #include "streamit/fault.h"
@@ -422,9 +423,8 @@ int metalog_log_recover_tail(struct metalog_log *log, struct sti_err *err)
             return rc;
         }
 
-        int error = state == STI_FRAME_SOUND
-                        ? metalog_write_all(log->fd, log->frame, header.len, log->last_pos)
-                        : EIO;
+        struct rewrite_piece frame = {.data = log->frame, .pos = log->last_pos, .len = header.len};
+        int error = state == STI_FRAME_SOUND ? rewrite_pieces(log->fd, &frame, 1) : EIO;
         if (error != 0) {
             return metalog_io_error(log->path, err, "writing its last frame again", error);
         }

@@ -73,8 +73,9 @@ int metalog_log_open(struct metalog_log *log, int dir_fd, const char *dir_path, 
  * @return STI_OK, STI_E_DATA_LOSS (with file and position), an I/O status, an error of `visit` */
 int metalog_log_replay(struct metalog_log *log, uint64_t after, metalog_visit_fn *visit, void *arg,
                        struct sti_err *err);
-/* Prepare a replayed log for appends: truncate an incomplete tail, and reserve space. The last
- * frame is written and synced again, because a failed sync may have left it in the page cache only.
+/* Prepare a replayed log for appends: truncate an incomplete tail, and reserve space. A failed
+ * sync may have left the last frame in the page cache only, so it is written again if the disk
+ * lacks it, and synced.
  * @return STI_OK, an I/O status */
 int metalog_log_recover_tail(struct metalog_log *log, struct sti_err *err);
 /* Append `count` commands as one frame, and sync it. Their indexes start at end_index + 1.

@@ -1,8 +1,9 @@
 /* journal_replay.c -- writes the entries of the journal back into their segments. See journal.h.
  *
- * A replay syncs each segment and each folder once. It changes neither the journal nor a token, so
- * it can be interrupted and repeated. If needed frames are missing, the valid ones are replayed,
- * and the start fails.
+ * A replay writes only what the disk lacks, and reads that back (lib/base/rewrite.h). It syncs each
+ * segment and each folder once. It changes neither the journal nor a token, so it can be
+ * interrupted and repeated. If needed frames are missing, the valid ones are replayed, and the
+ * start fails.
  */
 #include <dirent.h>
 #include <errno.h>
@@ -15,6 +16,7 @@
 
 #include "journal.h"
 #include "lib/base/encoding.h"
+#include "lib/base/rewrite.h"
 
 /* ---- one partition ------------------------------------------------------------------------- */
 
@@ -35,8 +37,14 @@ static int replay_segment(int dir_fd, const uint8_t *const *entries, size_t coun
     off_t end = lseek(fd, 0, SEEK_END);
     int rc = end < 0 ? errno : 0;
 
-    for (size_t i = 0; rc == 0 && i < count; i++) {
-        const uint8_t *entry = entries[i];
+    struct rewrite_piece *pieces = malloc(count * sizeof *pieces);
+    if (pieces == NULL) {
+        rc = ENOMEM;
+    }
+
+    size_t used = 0;
+    while (rc == 0 && used < count) {
+        const uint8_t *entry = entries[used];
         uint32_t pos = load_be32(entry + SEGLOG_ENTRY_POS_AT);
         uint32_t len = load_be32(entry + SEGLOG_ENTRY_LEN_AT);
         if ((off_t)pos > end) {
@@ -44,12 +52,15 @@ static int replay_segment(int dir_fd, const uint8_t *const *entries, size_t coun
         }
 
         rc = STI_FAULT("journal.replay");
-        if (rc == 0) {
-            rc = seglog_pwrite(fd, entry + SEGLOG_ENTRY_HEAD + entry[SEGLOG_ENTRY_NAME_LEN_AT], len,
-                               pos);
-        }
+        const uint8_t *data = entry + SEGLOG_ENTRY_HEAD + entry[SEGLOG_ENTRY_NAME_LEN_AT];
+        pieces[used++] = (struct rewrite_piece){.data = data, .pos = pos, .len = len};
         end = MAX(end, (off_t)pos + (off_t)len);
     }
+
+    if (rc == 0) {
+        rc = rewrite_pieces(fd, pieces, used);
+    }
+    free(pieces);
 
     if (rc == 0 && fdatasync(fd) != 0) {
         rc = errno;

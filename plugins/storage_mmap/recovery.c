@@ -16,6 +16,9 @@
  * under that policy. Data that is known to have been synced is never truncated. Batches that a
  * client has put into the records of the invalid one do not count (lib/base/torn_write.h).
  *
+ * A write-back may have failed without a trace: the process was killed first, or could not create
+ * `sync-failed`. So before a scan, the bytes that may be only in the page cache are put on the disk.
+ *
  * Padding, which version 0.6.0 left at the end of the last segment, is truncated by the same rules,
  * but it is not a loss.
  *
@@ -33,11 +36,13 @@
 #include <unistd.h>
 
 #include "journal.h"
+#include "lib/base/rewrite.h"
 #include "lib/base/torn_write.h"
 #include "storage_mmap.h"
 
 enum {
     SCAN_BUF = 256 * 1024,
+    REWRITE_STEP = 4 << 20,      /* between two reports of progress */
     ALLOCATION_SLACK = 64 * 1024 /* a file may occupy this much more without a reservation */
 };
 
@@ -180,10 +185,23 @@ static int load_segments(struct sti_storage_partition *part, int dir_fd, bool *s
     return rc;
 }
 
+/* A scan can take long, so the broker sees its progress and may cancel it.
+ * @return 0 or ECANCELED */
+static int report_progress(struct scan *s, uint64_t bytes)
+{
+    const struct sti_storage_events *events = s->part->events;
+    if (events == NULL || !STI_HAS(events, recovering) ||
+        events->recovering(s->part->events_ctx, bytes) == 0) {
+        return 0;
+    }
+
+    s->cancelled = true;
+    return ECANCELED;
+}
+
 static int scan_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got)
 {
     struct scan *s = ctx;
-    const struct sti_storage_events *events = s->part->events;
 
     int rc;
     if (s->direct) {
@@ -191,16 +209,7 @@ static int scan_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got
     } else {
         rc = seglog_pread(s->fd, buf, len, pos, SEGLOG_MAY_WAIT, got);
     }
-    if (rc != 0 || events == NULL || !STI_HAS(events, recovering)) {
-        return rc;
-    }
-
-    /* A scan can take long, so the broker sees its progress and may cancel it. */
-    if (events->recovering(s->part->events_ctx, *got) != 0) {
-        s->cancelled = true;
-        rc = ECANCELED;
-    }
-    return rc;
+    return rc != 0 ? rc : report_progress(s, *got);
 }
 
 /* ---- corruption ---------------------------------------------------------------------------- */
@@ -652,6 +661,38 @@ static bool epoch_is_plausible(struct scan *s, uint32_t i, uint64_t pos,
     return next >= epoch && (epoch >= 0 || next < 0);
 }
 
+/* Put those bytes of the open segment on the disk that may be only in the page cache. This precedes
+ * the scan, which could otherwise accept a page that is evicted before it is compared. */
+static int rewrite_unsynced(struct scan *s, const struct seglog_segment *seg, struct sti_err *err)
+{
+    struct sti_storage_partition *part = s->part;
+
+    /* Only with `commit` can an append precede the checkpoint that records a new boot. */
+    if (s->rebooted && !s->direct && part->settings.flush_policy != STI_FLUSH_COMMIT) {
+        return STI_OK;
+    }
+
+    /* All but the last group was synced, or was replayed from the journal. */
+    uint64_t pos = seg->size - MIN((uint64_t)seg->size, s->group);
+
+    for (; pos < seg->size; pos += REWRITE_STEP) {
+        int rc = rewrite_cached(s->fd, pos, MIN(seg->size - pos, (uint64_t)REWRITE_STEP));
+        if (rc != 0) {
+            seglog_mark_sync_failed(part->store, part->name); /* it may have left a hole */
+        } else {
+            rc = report_progress(s, 0);
+        }
+
+        if (rc != 0) {
+            return sti_err_set(err, sti_errno_status(rc),
+                               "%s: segment %020" PRId64 ": write its unsynced end: %s", part->name,
+                               seg->base_offset, strerror(rc));
+        }
+    }
+
+    return STI_OK;
+}
+
 /* Scan segment `i`: check every batch, and rebuild the indexes. */
 static int scan_segment(struct scan *s, uint32_t i, bool *ended, struct sti_err *err)
 {
@@ -665,6 +706,9 @@ static int scan_segment(struct scan *s, uint32_t i, bool *ended, struct sti_err 
     (void)seglog_index_restart(part, seg->base_offset, NULL);
     STI_CRASH_POINT("recover.after_index_restart");
     int rc = open_segment(s, seg, err);
+    if (rc == STI_OK) {
+        rc = rewrite_unsynced(s, seg, err);
+    }
 
     uint64_t pos = 0;
     while (rc == STI_OK && pos < seg->size && !*ended) {

@@ -4,6 +4,8 @@ streamit_release_cases(chaos fault_points LABELS chaos CASES Release)
 streamit_scripts(chaos declared move_crashes LABELS chaos)
 streamit_scripts(chaos damage kill_points LABELS chaos TIMEOUT 1800)
 streamit_scripts(chaos cluster groups lost_acks copy mqtt_fleet disk_full transaction_loss LABELS chaos TIMEOUT 3600)
+streamit_test(chaos_failed_writes LABELS chaos COMMAND test_failed_writes.py Simulated)
+streamit_test(chaos_failed_writes_thin_disk LABELS chaos COMMAND test_failed_writes.py Ext4 Xfs Btrfs)
 
 # These repeat a history hundreds of times, or exhaust memory maps, which the sanitizers need themselves.
 streamit_scripts(chaos power io_errors LABELS chaos release TIMEOUT 3600)

@@ -6,6 +6,7 @@
     ...
     rule.hits                               # was it reached?
     rule.clear()
+    layer.evict()                           # after the daemon's end: what only the page cache had is gone
 """
 
 import mmap
@@ -28,12 +29,16 @@ CALLS = {
     "mkdir": 512,
     "close": 1024,
     "advise": 2048,
+    "drop": 4096,
 }
 SHORT = -1
 
 _HEADER = struct.Struct("=QQ")
 _RULE = struct.Struct("=IIiIIIQQQQQ128s")
 _RULES = 16
+_FILE = struct.Struct("=QQQQQQ")
+_FILES = 16381
+_FILES_AT = _HEADER.size + _RULES * _RULE.size
 _MAGIC = 0x314C52544353464F
 assert _RULE.size == 192
 
@@ -74,6 +79,7 @@ class Layer:
         self.real_sync = real_sync
         with open(self.control, "wb") as file:
             file.write(_HEADER.pack(_MAGIC, _RULES) + bytes(_RULE.size * _RULES))
+            file.truncate(_FILES_AT + _FILES * _FILE.size)
         with open(self.control, "r+b") as file:
             self.map = mmap.mmap(file.fileno(), 0)
         if self.journal:
@@ -123,6 +129,18 @@ class Layer:
     def clear(self):
         for index in range(_RULES):
             Rule(self, index).clear()
+
+    def evict(self):
+        """Replace the bytes of failed syncs with the zeros that the disk has. No process may run under the layer."""
+        for folder, _, names in os.walk(self.root):
+            for path in (os.path.join(folder, name) for name in names):
+                stat = os.lstat(path)
+                at = _FILES_AT + stat.st_ino % _FILES * _FILE.size
+                inode, *_, start, end = _FILE.unpack_from(self.map, at)
+                if inode == stat.st_ino and start < min(end, stat.st_size):
+                    with open(path, "r+b") as file:
+                        os.pwrite(file.fileno(), bytes(min(end, stat.st_size) - start), start)
+        self.map[_FILES_AT:] = bytes(_FILES * _FILE.size)
 
     def close(self):
         self.map.close()

@@ -92,18 +92,6 @@ def logs_after(history):
     return logs
 
 
-def advance(disk, records, first, end):
-    """Let the records from `first` to `end` happen."""
-    for at in range(first, end):
-        disk.replay(records, at, at + 1)
-
-        # Recovery has read the log from the disk. The fault layer has not really dropped the pages, so it found them.
-        if records[at].op == powerloss.UNLINK and records[at].name == "sync-failed":
-            for file in disk.objects[records[at].other].cut(None).values():
-                file.data = file.data if file.cached is None else file.cached
-                file.dropped, file.cached = -1, None
-
-
 @unittest.skipUnless(faultfs.available(), "no fault layer in this build")
 class PowerCuts(unittest.TestCase):
     def setUp(self):
@@ -170,7 +158,7 @@ class PowerCuts(unittest.TestCase):
 
             disk, done = powerloss.Disk.of({}), 0
             for moment in sorted(rng.sample(range(1, len(records)), min(MOMENTS, len(records) - 1))):
-                advance(disk, records, done, moment)
+                disk.replay(records, done, moment)
                 done, now = moment, disk.now()
                 is_kill = rng.random() < 0.2
                 with self.subTest(life=life, moment=moment, is_kill=is_kill):

@@ -1,7 +1,7 @@
 # The fault layer: file calls of an unmodified daemon, noted and failed. See README.md. It is loaded before
 # AddressSanitizer, so it is built without it. ThreadSanitizer must see these calls itself.
 if(NOT STREAMIT_TSAN)
-  add_library(faultfs MODULE faultfs.c journal.c rules.c)
+  add_library(faultfs MODULE cache.c faultfs.c journal.c rules.c)
   target_link_libraries(faultfs PRIVATE streamit_flags)
   target_compile_options(faultfs PRIVATE -fno-sanitize=all)
   target_link_options(faultfs PRIVATE -fno-sanitize=all)

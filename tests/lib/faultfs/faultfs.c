@@ -3,7 +3,8 @@
  *
  *   FAULTFS_ROOT       the folder to watch; other files are not affected
  *   FAULTFS_JOURNAL    a file that records every change and sync (journal.c)
- *   FAULTFS_CONTROL    a file with rules that fail or delay calls (rules.c)
+ *   FAULTFS_CONTROL    a file with rules that fail or delay calls (rules.c), and with the pages
+ *                      of failed syncs (cache.c)
  *   FAULTFS_NOSYNC=1   record syncs, but do not perform them
  *   FAULTFS_BOOT_ID    a file that is read instead of the kernel's boot ID
  *
@@ -19,10 +20,13 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
+#include <linux/fiemap.h>
+#include <linux/fs.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/ioctl.h>
 #include <sys/mman.h>
 #include <sys/sendfile.h>
 #include <sys/stat.h>
@@ -298,12 +302,13 @@ static ssize_t write_any(int fd, const struct iovec *iov, int count, off_t pos, 
         iov = part;
     }
 
-    if (!faultfs_journal_on()) {
-        return write_raw(fd, iov, count, pos, flags);
+    if (fstat(fd, &st) != 0 || !S_ISREG(st.st_mode)) {
+        return write_raw(fd, iov, count, pos, flags); /* a socket or a pipe may block */
     }
 
     faultfs_lock();
-    uint64_t id = object_of(fd, &st);
+    faultfs_cache_write(fd, iov, count, pos);
+    uint64_t id = faultfs_journal_on() ? object_of(fd, &st) : 0;
     struct faultfs_record *record = NULL;
 
     if (id != 0) {
@@ -311,7 +316,7 @@ static ssize_t write_any(int fd, const struct iovec *iov, int count, off_t pos, 
         off_t at = append ? st.st_size : pos < 0 ? lseek(fd, 0, SEEK_CUR) : pos;
         record = faultfs_note(FAULTFS_WRITE, id, 0, (uint64_t)at, NULL, NULL, iov, count, NULL);
     } else {
-        faultfs_unlock(); /* a socket or a pipe may block */
+        faultfs_unlock();
     }
 
     ssize_t n = write_raw(fd, iov, count, pos, flags);
@@ -522,10 +527,15 @@ static int sync_any(int fd, long number)
     if (id != 0) {
         faultfs_done(faultfs_note(FAULTFS_SYNC, id, 0, 0, NULL, NULL, NULL, 0, &begun), 0);
     }
+    struct faultfs_range dirty = faultfs_cache_clean(fd);
     faultfs_unlock();
 
     error = fd_fault(FAULTFS_CALL_SYNC, fd, NULL);
-    if (error == 0 && !(nosync && id != 0) && syscall(number, fd) != 0) {
+    if (error != 0) {
+        faultfs_lock();
+        faultfs_cache_fail(fd, dirty);
+        faultfs_unlock();
+    } else if (!(nosync && id != 0) && syscall(number, fd) != 0) {
         error = errno;
     }
 
@@ -567,6 +577,85 @@ EXPORT int syncfs(int fd)
 EXPORT int msync(void *at, size_t len, int flags)
 {
     return (int)syscall(SYS_msync, at, len, flags);
+}
+
+/* ---- the page cache -------------------------------------------------------------------------- */
+
+/* Overwrite a range with zeros, and record that as a write. @locks faultfs_lock held */
+static void write_zeros(int fd, struct faultfs_range range)
+{
+    char link[40];
+    struct stat st;
+    struct iovec iov = {.iov_len = range.to - range.from};
+
+    /* `fd` may be open only for reading. */
+    (void)snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
+    int to = (int)syscall(SYS_openat, AT_FDCWD, link, O_WRONLY | O_CLOEXEC, 0);
+    iov.iov_base = calloc(1, iov.iov_len);
+    if (to < 0 || iov.iov_base == NULL) {
+        faultfs_fail("dropped pages cannot be replaced with zeros", link);
+    }
+
+    uint64_t id = faultfs_journal_on() ? object_of(fd, &st) : 0;
+    struct faultfs_record *record =
+        id == 0 ? NULL : faultfs_note(FAULTFS_WRITE, id, 0, range.from, NULL, NULL, &iov, 1, NULL);
+    ssize_t n = write_raw(to, &iov, 1, (off_t)range.from, 0);
+    if (record != NULL) {
+        faultfs_done(record, n < 0 ? -errno : n);
+    }
+
+    free(iov.iov_base);
+    (void)syscall(SYS_close, to);
+}
+
+EXPORT int posix_fadvise(int fd, off_t pos, off_t len, int advice)
+{
+    if (advice == POSIX_FADV_DONTNEED) {
+        if (fd_fault(FAULTFS_CALL_DROP, fd, NULL) != 0) {
+            return 0;
+        }
+
+        faultfs_lock();
+        struct faultfs_range lost = faultfs_cache_drop(fd, (uint64_t)pos, (uint64_t)len);
+        if (lost.from < lost.to) {
+            write_zeros(fd, lost);
+        }
+        faultfs_unlock();
+    }
+
+    return syscall(SYS_fadvise64, fd, pos, len, advice) < 0 ? errno : 0;
+}
+ALIAS(posix_fadvise) int posix_fadvise64(int fd, off_t pos, off_t len, int advice);
+
+static struct faultfs_range failed_part(int fd, uint64_t pos, uint64_t len)
+{
+    faultfs_lock();
+    struct faultfs_range part = faultfs_cache_failed(fd, pos, len);
+    faultfs_unlock();
+    return part;
+}
+
+/* Failed bytes are in an unwritten extent. */
+EXPORT int ioctl(int fd, unsigned long request, ...)
+{
+    va_list args;
+    va_start(args, request);
+    void *arg = va_arg(args, void *);
+    va_end(args);
+
+    struct fiemap *map = arg;
+    if (request == FS_IOC_FIEMAP && map->fm_extent_count > 0) {
+        struct faultfs_range part = failed_part(fd, map->fm_start, map->fm_length);
+        if (part.from < part.to) {
+            map->fm_mapped_extents = 1;
+            map->fm_extents[0] = (struct fiemap_extent){.fe_logical = part.from,
+                                                        .fe_length = part.to - part.from,
+                                                        .fe_flags = FIEMAP_EXTENT_UNWRITTEN};
+            return 0;
+        }
+    }
+
+    return (int)syscall(SYS_ioctl, fd, request, arg);
 }
 
 /* ---- renames and deletions ------------------------------------------------------------------- */
@@ -740,7 +829,18 @@ EXPORT ssize_t read(int fd, void *buf, size_t len)
 EXPORT ssize_t pread(int fd, void *buf, size_t len, off_t pos)
 {
     int error = fd_fault(FAULTFS_CALL_READ, fd, &len);
-    return error != 0 ? failed(error) : syscall(SYS_pread64, fd, buf, len, pos);
+    if (error != 0) {
+        return failed(error);
+    }
+
+    ssize_t n = syscall(SYS_pread64, fd, buf, len, pos);
+    if (n > 0 && (fcntl(fd, F_GETFL) & O_DIRECT) != 0) {
+        struct faultfs_range part = failed_part(fd, (uint64_t)pos, (uint64_t)n);
+        if (part.from < part.to) {
+            memset((char *)buf + (part.from - (uint64_t)pos), 0, part.to - part.from);
+        }
+    }
+    return n;
 }
 
 EXPORT ssize_t preadv2(int fd, const struct iovec *iov, int count, off_t pos, int flags)

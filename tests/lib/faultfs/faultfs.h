@@ -87,7 +87,8 @@ enum faultfs_call {
     FAULTFS_CALL_TRUNC = 1 << 8,
     FAULTFS_CALL_MKDIR = 1 << 9,
     FAULTFS_CALL_CLOSE = 1 << 10,
-    FAULTFS_CALL_ADVISE = 1 << 11 /* madvise: no path */
+    FAULTFS_CALL_ADVISE = 1 << 11, /* madvise: no path */
+    FAULTFS_CALL_DROP = 1 << 12    /* POSIX_FADV_DONTNEED: after any error, the pages just stay */
 };
 
 #define FAULTFS_SHORT (-1) /* value of `error`: transfer only half of the bytes */
@@ -105,19 +106,45 @@ struct faultfs_rule {
     char path[128]; /* fnmatch pattern for the path relative to the root; "" matches all */
 };
 
-enum { FAULTFS_RULES = 16 };
+/* Positions in a file. It is empty unless from < to. */
+struct faultfs_range {
+    uint64_t from, to;
+};
+
+/* The pages of a file (cache.c). */
+struct faultfs_file {
+    uint64_t inode, birth_ns;
+    struct faultfs_range dirty, failed;
+};
+
+enum { FAULTFS_RULES = 16, FAULTFS_FILES = 16381 };
 struct faultfs_control {
     uint64_t magic, rules_count;
     struct faultfs_rule rules[FAULTFS_RULES];
+    struct faultfs_file files[FAULTFS_FILES]; /* by inode, modulo their number */
 };
 
 bool faultfs_control_open(const char *path);
 bool faultfs_control_on(void);
+struct faultfs_file *faultfs_control_files(void);
 /* Apply the rules to a call.
  * @param path  relative to the root; "" if the call has no path
  * @param len  reduced if a rule asks for a short read or write
  * @return 0, or the errno with which the call must fail */
 int faultfs_fault(enum faultfs_call call, const char *path, size_t *len);
+
+/* ---- cache.c: the pages of a failed sync. @locks faultfs_lock held ---------------------------- */
+
+/* A write is about to happen. @param pos  negative: at the end of the file */
+void faultfs_cache_write(int fd, const struct iovec *iov, int count, off_t pos);
+/* A sync begins. @return the bytes that it has to write */
+struct faultfs_range faultfs_cache_clean(int fd);
+/* That sync has failed. */
+void faultfs_cache_fail(int fd, struct faultfs_range dirty);
+/* @return the part of a range that the disk lacks; from <= to */
+struct faultfs_range faultfs_cache_failed(int fd, uint64_t pos, uint64_t len);
+/* Drop pages, with the arguments of posix_fadvise. @return the bytes that must become zeros */
+struct faultfs_range faultfs_cache_drop(int fd, uint64_t pos, uint64_t len);
 
 /* ---- faultfs.c ------------------------------------------------------------------------------- */
 

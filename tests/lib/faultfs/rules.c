@@ -41,6 +41,11 @@ bool faultfs_control_on(void)
     return control != NULL;
 }
 
+struct faultfs_file *faultfs_control_files(void)
+{
+    return control->files;
+}
+
 /* The next random number of the rule (splitmix64). */
 static uint64_t next_random(struct faultfs_rule *rule)
 {
