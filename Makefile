@@ -96,7 +96,7 @@ test-full: ## run the long tests, the static analyzer and the fuzzers, or contin
 	@flock -o Makefile $(MAKE) --no-print-directory deps-slow deps-lint build-all build-faults
 	@tools/full_suite.py $(BUILD) --jobs $(JOBS) $(PARTS)
 
-test-extra: build-all deps-slow deps-deb ## run the tests of images, packages, Debian 13, arm64, Go, Kafka's tools, S3 servers
+test-extra: build-all deps-slow deps-deb ## run the tests of images, packages, Debian 13, kernels, arm64, Go, Kafka's tools, S3 servers
 	@tools/install-deps.sh extra
 	@tools/install-deps.sh arm64 || echo "test-extra: continues without arm64"
 	@ctest --test-dir $(BUILD) -C extra -L '^extra$$' --output-on-failure -V $(CTEST_ARGS)

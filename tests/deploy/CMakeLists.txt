@@ -16,3 +16,4 @@ streamit_scripts(deploy image LABELS integration deploy release extra TIMEOUT 54
 streamit_scripts(deploy packages LABELS integration deploy release extra TIMEOUT 3600)
 streamit_scripts(deploy debian arm64 LABELS integration deploy release extra TIMEOUT 7200)
 streamit_test(deploy_archive_bare LABELS integration deploy release extra COMMAND test_archive.py BareDebian)
+streamit_scripts(deploy kernels LABELS integration deploy release extra TIMEOUT 14400)
