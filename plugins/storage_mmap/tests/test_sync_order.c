@@ -469,9 +469,13 @@ static void test_an_open_while_the_journal_has_old_entries(void **state)
 static void test_replayed_records_before_the_journal_is_deleted(void **state)
 {
     (void)state;
+    char path[PATH_BYTES];
+
     begin_journal();
     discard_part();
     fixture_stop(&fx);
+    fixture_segment_path(&fx, "t", 0, ".log", path, sizeof path);
+    assert_int_equal(truncate(path, 0), 0); /* only missing records are written */
 
     file_trace_start(folder);
     fixture_start(&fx);
