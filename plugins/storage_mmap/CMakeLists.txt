@@ -51,7 +51,9 @@ target_compile_definitions(test_storage_mmap_sync_order PRIVATE STI_FAULT_TESTED
 add_executable(random_life tests/random_life.c)
 target_link_libraries(random_life PRIVATE streamit_flags storage_fixture storage_mmap_tested lib_base)
 set_target_properties(random_life PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}")
-streamit_test(storage_mmap_power_cuts LABELS unit one_thread long_form COMMAND tests/test_power_cuts.py)
+streamit_test(storage_mmap_power_cuts LABELS unit one_thread long_form COMMAND tests/test_power_cuts.py PowerCuts)
+streamit_test(storage_mmap_power_cuts_real LABELS unit one_thread long_form slow
+  COMMAND tests/test_power_cuts.py RealDisks)
 
 # A life that ends, or fails, at every fault point.
 add_library(storage_script STATIC EXCLUDE_FROM_ALL tests/fault_script.c)

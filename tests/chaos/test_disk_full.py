@@ -1,5 +1,5 @@
 #!/usr/bin/env tests/python
-"""A disk that fills, on a small file system that the test mounts for itself.
+"""A disk that fills, on a small tmpfs, ext4, XFS or btrfs that the test mounts for itself.
 
 Several producers write at full rate until they are refused. What was acknowledged must be there byte for byte, nothing
 else may have changed, the refusal must have its name, and writing must go on by itself as soon as something frees
@@ -17,11 +17,11 @@ import unittest
 
 import harness
 from cluster import ClusterCase
-from file_systems import MIB
+from file_systems import FREE_WHEN_FULL, MIB
 from small_disks import LINE, DiskTest
 
 ROUNDS = 100 if harness.FULL else 8
-ROUNDS_EXT4 = 100 if harness.FULL else 2
+ROUNDS_REAL = 100 if harness.FULL else 2
 
 
 class Rounds(DiskTest):
@@ -86,7 +86,13 @@ class Rounds(DiskTest):
         self.rounds("tmpfs", ROUNDS, 24)
 
     def test_ext4(self):
-        self.rounds("ext4", ROUNDS_EXT4, 32)
+        self.rounds("ext4", ROUNDS_REAL, 32)
+
+    def test_xfs(self):
+        self.rounds("xfs", ROUNDS_REAL, 32)
+
+    def test_btrfs(self):
+        self.rounds("btrfs", ROUNDS_REAL, 32)
 
 
 class SmallDisk(DiskTest):
@@ -116,6 +122,14 @@ class SmallDisk(DiskTest):
     @unittest.skipUnless(harness.FULL, "the long version")
     def test_ext4(self):
         self.default_node("ext4")
+
+    @unittest.skipUnless(harness.FULL, "the long version")
+    def test_xfs(self):
+        self.default_node("xfs")
+
+    @unittest.skipUnless(harness.FULL, "the long version")
+    def test_btrfs(self):
+        self.default_node("btrfs")
 
 
 class SlowConsumer(DiskTest):
@@ -201,7 +215,7 @@ class OtherWriters(DiskTest):
                     if name.endswith("index"):
                         os.unlink(os.path.join(folder, name))
             self.fill(f"other{i}")  # takes what the last deletion gave, before anybody else can
-            self.assertLess(self.free(), 4096)
+            self.assertLessEqual(self.free(), FREE_WHEN_FULL[kind])
             if node.process is None:
                 node.start()
                 self.assertEqual(self.consume(node, topics[15]), data)
@@ -229,6 +243,12 @@ class OtherWriters(DiskTest):
 
     def test_no_byte_free_on_ext4(self):
         self.zero_bytes("ext4")
+
+    def test_no_byte_free_on_xfs(self):
+        self.zero_bytes("xfs")
+
+    def test_no_byte_free_on_btrfs(self):
+        self.zero_bytes("btrfs")
 
 
 class Clusters(DiskTest, ClusterCase):
@@ -261,6 +281,12 @@ class Clusters(DiskTest, ClusterCase):
 
     def test_ext4(self):
         self.restart_with_no_byte_free("ext4")
+
+    def test_xfs(self):
+        self.restart_with_no_byte_free("xfs")
+
+    def test_btrfs(self):
+        self.restart_with_no_byte_free("btrfs")
 
 
 class Groups(DiskTest):
@@ -302,6 +328,12 @@ class Groups(DiskTest):
 
     def test_first_commit_on_ext4(self):
         self.commits("ext4", first_commit_before=False)
+
+    def test_first_commit_on_xfs(self):
+        self.commits("xfs", first_commit_before=False)
+
+    def test_first_commit_on_btrfs(self):
+        self.commits("btrfs", first_commit_before=False)
 
 
 if __name__ == "__main__":

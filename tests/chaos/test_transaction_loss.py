@@ -144,7 +144,7 @@ class Power(harness.TestCase):
 
 class FullDisk(small_disks.DiskTest):
     def test_an_abort_lets_retention_free_the_disk(self):
-        self.make_disk("tmpfs", 64)
+        self.make_disk(self.kind, 64)
         node = self.node_on_disk(
             ["broker.disk_slowdown_ms=0", "broker.retention_check_interval_ms=50", "broker.disk_check_interval_ms=50"]
         ).start()
@@ -166,6 +166,9 @@ class FullDisk(small_disks.DiskTest):
         small.send("t", b"more")
         small.end(True)
         self.assertEqual(read([node], "t"), [b"kept", b"more"])
+
+
+FullDiskExt4, FullDiskXfs, FullDiskBtrfs = small_disks.on_real_disks(FullDisk)
 
 
 class Memory(harness.TestCase):

@@ -13,7 +13,7 @@ from registry_case import CONTENT_TYPE, Api, guid_of, instances, record
 from registry_node import OUR_SETTINGS, RegistryCase, link, schema_record
 from schema_registry import framed
 from secured_node import DENIED, PASSWORD, SecuredNodeCase, records, rule
-from small_disks import DiskTest
+from small_disks import DiskTest, on_real_disks
 
 V1 = record(a="int")
 V2 = record(a="int", b=("string", ""))
@@ -629,7 +629,7 @@ class Rights(SecuredNodeCase):
 
 class FullDisk(DiskTest):
     def test_a_full_disk_refuses_changes_and_serves_the_rest(self):
-        self.make_disk("tmpfs", 64)
+        self.make_disk(self.kind, 64)
         node = self.node(config=harness.with_plugins(self.folder, instances()))
         node.data_dir = os.path.join(self.mount, "data")
         api = self.enterContext(Api(node.start()))
@@ -649,6 +649,9 @@ class FullDisk(DiskTest):
         self.unfill("ballast")
         harness.until("there is room again", lambda: not refused())
         self.assertEqual(ids, set(range(1, len(ids) + 1)))
+
+
+FullDiskExt4, FullDiskXfs, FullDiskBtrfs = on_real_disks(FullDisk)
 
 
 if __name__ == "__main__":

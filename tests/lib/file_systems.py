@@ -2,6 +2,7 @@
 
     disk = Disk(folder, "xfs", 64)         mounted at disk.mount; skips the test if this machine cannot do that
     disk.fill("other") ... disk.unfill("other")
+    with disk.failing_writes(): ...        the pool is full
     disk.cut_power() ... disk.boot()       what was not synced is gone
     disk.close()
 
@@ -10,6 +11,7 @@ pool, so the disk is thin-provisioned. The program must have its own mounts (`ha
 the kernel removes them and detaches the loop devices.
 """
 
+import contextlib
 import errno
 import fcntl
 import os
@@ -17,7 +19,7 @@ import shutil
 import struct
 import subprocess
 import unittest
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import harness
@@ -35,6 +37,7 @@ FORMATS = {
     "btrfs": ([], 82),
 }
 KINDS = list(FORMATS)
+FREE_WHEN_FULL = {"tmpfs": 0, "ext4": 0, "xfs": 4 * BLOCK, "btrfs": 0}  # XFS needs five blocks to write one
 SPARE = "spare"  # an empty file that `fill` uses if it cannot create one
 
 
@@ -137,7 +140,11 @@ class Disk:
         _mount_tmpfs(self._pool, self._pool_mib)
         _run("truncate", "--size", image_mib * MIB, self._image)
         _run(f"mkfs.{self.kind}", "-q", *options, self._image)
+
+        # Only free blocks are missing in the pool. So a full pool does not at once fail the file system's journal.
+        _run("fallocate", "--length", image_mib * MIB, self._image)
         self._mount_image()
+        _run("fstrim", self.mount)
 
     def _mount_image(self) -> None:
         _run("mount", "-t", self.kind, "-o", "loop", self._image, self.mount)
@@ -166,8 +173,8 @@ class Disk:
         return (stat.f_blocks - reserved) * stat.f_frsize
 
     def fill(self, name: str, leave: int = 0) -> None:
-        """Let a file grow until only `leave` bytes are free; 0: until no file can get another block. XFS then still
-        counts four blocks as free. btrfs still has room for metadata, which includes files of up to 2 KiB."""
+        """Let a file grow until only `leave` bytes are free; 0: until no file can get another block. btrfs then
+        still has room for metadata, which includes files of up to 2 KiB."""
         can_create = _fits(Path(self.mount, name).touch)
         path = self._fillers.setdefault(name, os.path.join(self.mount, name if can_create else SPARE))
 
@@ -187,20 +194,57 @@ class Disk:
                 os.unlink(path)
         self.sync()
 
+    # ---- failed writes
+
+    def _request_limit(self) -> Path:
+        return Path("/sys/block", os.path.basename(self._device), "queue/max_sectors_kb")
+
+    def can_fail_writes(self) -> bool:
+        return os.sysconf("SC_PAGESIZE") == BLOCK and os.access(self._request_limit(), os.W_OK)
+
+    @contextlib.contextmanager
+    def failing_writes(self) -> Iterator[None]:
+        """The pool is full: the disk fails each write to a block that was never written. The file system may then
+        turn read-only until the next boot."""
+        # Some loop drivers report success for a request that has failed halfway. One block cannot fail halfway.
+        limit = self._request_limit()
+        before = limit.read_text()
+        limit.write_text(str(BLOCK // 1024))
+        try:
+            shrink_tmpfs(self._pool)
+            yield
+        finally:
+            grow_tmpfs(self._pool, self._pool_mib)
+            limit.write_text(before)
+
+    def write_back(self) -> "subprocess.Popen[bytes]":
+        """Begin a `sync` that may fail. While writes fail, it may not end: XFS retries those of its metadata."""
+        return subprocess.Popen(["sync", "--file-system", self.mount], stderr=subprocess.DEVNULL)
+
+    def is_broken(self) -> bool:
+        """True if the file system has shut down or turned read-only."""
+        try:
+            os.utime(self.mount)
+        except OSError as error:
+            return error.errno != errno.ENOSPC
+        return False
+
     # ---- power
 
     def cut_power(self) -> None:
         """From now on, nothing reaches the disk."""
         assert self._device, "a tmpfs has no disk"
-        root = os.open(self.mount, os.O_RDONLY)
         try:
-            fcntl.ioctl(root, FS_IOC_SHUTDOWN, struct.pack("I", NO_LOG_FLUSH))
+            root = os.open(self.mount, os.O_RDONLY)
+            try:
+                fcntl.ioctl(root, FS_IOC_SHUTDOWN, struct.pack("I", NO_LOG_FLUSH))
+            finally:
+                os.close(root)
         except OSError as error:
-            if error.errno != errno.ENOTTY:
+            if error.errno == errno.ENOTTY:
+                self._freeze_image()
+            elif error.errno != errno.EIO:  # it has shut down before
                 raise
-            self._freeze_image()
-        finally:
-            os.close(root)
 
     def _freeze_image(self) -> None:
         """For btrfs, which most kernels cannot shut down: the device shrinks to one block, so every request fails."""

@@ -7,7 +7,7 @@ import uuid
 
 import faultfs
 import harness
-from file_systems import MIB, Disk
+from file_systems import KINDS, MIB, Disk
 
 LINE = 1000
 # Before the write, or by the file system itself, when what was measured went to others meanwhile.
@@ -16,8 +16,17 @@ REFUSED = re.compile(
 )
 
 
+def on_real_disks(case):
+    """Subclasses of a DiskTest, whose `kind` is ext4, XFS and btrfs."""
+    return [
+        type(case.__name__ + kind.title(), (case,), {"kind": kind, "__module__": case.__module__}) for kind in KINDS
+    ]
+
+
 class DiskTest(harness.TestCase):
     """A test with a file system of its own. Every node must be given its data folder by `node_on_disk`."""
+
+    kind = "tmpfs"  # for tests that `on_real_disks` repeats
 
     def setUp(self):
         super().setUp()

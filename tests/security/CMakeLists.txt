@@ -46,7 +46,7 @@ streamit_test(security_mqtt_session_limits LABELS integration security COMMAND t
 # These wait for seconds to pass, or for many records.
 streamit_test(security_mqtt_sessions_full LABELS integration security full COMMAND test_mqtt_sessions.py Times Backlogs)
 streamit_test(security_mqtt_session_limits_full LABELS integration security full
-  COMMAND test_mqtt_session_limits.py Quotas Reports Writes FullDisk)
+  COMMAND test_mqtt_session_limits.py Quotas Reports Writes FullDisk FullDiskExt4 FullDiskXfs FullDiskBtrfs)
 streamit_scripts(security mqtt_devices LABELS integration security threads)
 streamit_scripts(security http_records LABELS integration security cluster kafka)
 streamit_test(security_http_page LABELS integration security slow COMMAND test_http_page.py Connections)

@@ -11,7 +11,7 @@ from mqtt_device import HOUR_S, RECEIVE_MAX, numeric
 from mqtt_session_case import SESSIONS_TOPIC, SessionCase
 from mqtt_wire import CONNACK, connect
 from secured_node import DENIED, PASSWORD, records, rule
-from small_disks import DiskTest
+from small_disks import DiskTest, on_real_disks
 
 V5 = {"expiry_s": HOUR_S}
 EVE, BOB, ADMIN = (("eve", PASSWORD), ("bob", PASSWORD), ("admin", PASSWORD))
@@ -428,7 +428,7 @@ class Writes(SessionCase):
 
 class FullDisk(SessionCase, DiskTest):
     def test_sessions_continue_and_no_subscription_is_granted_in_vain(self):
-        self.make_disk("tmpfs", 256)
+        self.make_disk(self.kind, 256)
         self.broker = self.node_on_disk(["broker.disk_check_interval_ms=100"])
         self.broker.config = harness.with_plugins(self.folder, instances())
         self.broker.start()
@@ -450,6 +450,9 @@ class FullDisk(SessionCase, DiskTest):
         self.gets_after_repeats(self.resumed("known"), [1, 2], 3)
         if is_granted:
             self.gets(self.resumed("new"), 3)
+
+
+FullDiskExt4, FullDiskXfs, FullDiskBtrfs = on_real_disks(FullDisk)
 
 
 if __name__ == "__main__":

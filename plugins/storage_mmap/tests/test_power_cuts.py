@@ -5,11 +5,15 @@
 syncs are slow or fail and the disk is full at times. For each moment, the model of the disk makes a folder that may be
 left. Its logs must open without corruption, have all that counted as synced, and be the start of one log that has
 existed: never a mixture of two, and never one whose truncation was durable.
+
+`RealDisks` leaves the result to ext4, XFS or btrfs instead: each life ends at a random call, and the power goes.
 """
 
 import errno
 import os
 import random
+import shutil
+import signal
 import subprocess
 import tempfile
 import unittest
@@ -18,10 +22,12 @@ import uuid
 import faultfs
 import harness
 import powerloss
+from file_systems import Disk
 
 PROGRAM = os.path.join(harness.BUILD, "tests", "random_life")
 LIVES = int(os.environ.get("STREAMIT_SEEDS") or (400 if harness.FULL else 12))
 MOMENTS = 25
+CALLS = 400  # about as many writes and syncs as a life has
 
 
 class Log:
@@ -104,47 +110,34 @@ def advance(disk, records, first, end):
                 file.dropped, file.cached = -1, None
 
 
+def add_faults(layer, rng):
+    """Slow syncs, and perhaps some calls that fail."""
+    for calls, path, error in (
+        (["sync"], "storage_mmap/journal.?", errno.EIO),
+        (["write"], "storage_mmap/journal.?", errno.ENOSPC),
+        (["sync"], "storage_mmap/?-0/*.log", errno.EIO),
+        (["write"], "storage_mmap/?-0/*.log", errno.ENOSPC),
+    ):
+        if rng.random() < 0.2:
+            layer.rule(*calls, path=path, error=error, after=rng.randrange(3, 40), times=1)
+    layer.rule("sync", path="storage_mmap/?-0/*.log", delay_us=rng.choice([1, 3000]))
+    layer.rule("sync", delay_us=rng.choice([100, 500]))
+
+
 @unittest.skipUnless(faultfs.available(), "no fault layer in this build")
-class PowerCuts(unittest.TestCase):
+class LifeCase(unittest.TestCase):
     def setUp(self):
         folder = tempfile.TemporaryDirectory(prefix="streamit-test-")
         self.addCleanup(folder.cleanup)
         self.folder = folder.name
 
-    def run_program(self, layer, *arguments):
+    def run_program(self, layer, *arguments, statuses=(0,)):
         done = subprocess.run([*layer.prefix(), PROGRAM, *arguments], capture_output=True, timeout=120, check=False)
-        self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
+        self.assertIn(done.returncode, statuses, done.stdout + done.stderr)
         return done.stdout.decode()
 
-    def layer(self, name, boot_id, journal):
-        root = os.path.join(self.folder, name)
-        os.makedirs(root, exist_ok=True)
-        return faultfs.Layer(self.folder, root, journal, 64 << 20, boot_id, real_sync=False, name=name)
-
-    def live(self, rng, boot_id):
-        """The calls of one life."""
-        layer = self.layer("life", boot_id, journal=True)
-        powerloss.write_tree({}, layer.root)
-
-        for calls, path, error in (
-            (["sync"], "storage_mmap/journal.?", errno.EIO),
-            (["write"], "storage_mmap/journal.?", errno.ENOSPC),
-            (["sync"], "storage_mmap/?-0/*.log", errno.EIO),
-            (["write"], "storage_mmap/?-0/*.log", errno.ENOSPC),
-        ):
-            if rng.random() < 0.2:
-                layer.rule(*calls, path=path, error=error, after=rng.randrange(3, 40), times=1)
-        layer.rule("sync", path="storage_mmap/?-0/*.log", delay_us=rng.choice([1, 3000]))
-        layer.rule("sync", delay_us=rng.choice([100, 500]))
-
-        self.run_program(layer, "live", layer.root, str(rng.getrandbits(32)))
-        records = powerloss.read_journal(layer.journal)
-        layer.close()
-        return records
-
-    def check(self, tree, history, boot_id):
-        layer = self.layer("left", boot_id, journal=False)
-        powerloss.write_tree(tree, layer.root)
+    def check_logs(self, layer, history):
+        """Compare the logs below a layer with a history, and close the layer. Returns the number of logs."""
         shown = self.run_program(layer, "show", layer.root)
         layer.close()
 
@@ -160,6 +153,29 @@ class PowerCuts(unittest.TestCase):
                 lines = [text for text in history.decode().splitlines() if text.split()[1] == name]
                 self.fail(f"{error}: {line}, after {lines[-30:]}")
         return len(logs)
+
+
+class PowerCuts(LifeCase):
+    def layer(self, name, boot_id, journal):
+        root = os.path.join(self.folder, name)
+        os.makedirs(root, exist_ok=True)
+        return faultfs.Layer(self.folder, root, journal, 64 << 20, boot_id, real_sync=False, name=name)
+
+    def live(self, rng, boot_id):
+        """The calls of one life."""
+        layer = self.layer("life", boot_id, journal=True)
+        powerloss.write_tree({}, layer.root)
+        add_faults(layer, rng)
+
+        self.run_program(layer, "live", layer.root, str(rng.getrandbits(32)))
+        records = powerloss.read_journal(layer.journal)
+        layer.close()
+        return records
+
+    def check(self, tree, history, boot_id):
+        layer = self.layer("left", boot_id, journal=False)
+        powerloss.write_tree(tree, layer.root)
+        return self.check_logs(layer, history)
 
     def test_logs_keep_what_was_synced_and_never_mix(self):
         seed, checked = harness.seed(), 0
@@ -179,5 +195,45 @@ class PowerCuts(unittest.TestCase):
         self.assertGreater(checked, LIVES * MOMENTS)
 
 
+class RealDisks(LifeCase):
+    def live_and_check(self, disk, life, rng):
+        root, history = os.path.join(disk.mount, str(life)), os.path.join(self.folder, "history")
+        os.mkdir(root)
+        os.symlink(history, os.path.join(root, "history"))  # the history must survive the power cut
+        with open(history, "wb"):
+            disk.sync()
+
+        layer = faultfs.Layer(self.folder, root, boot_id=str(uuid.uuid4()))
+        layer.rule("write", "sync", "rename", "unlink", "truncate", kill=True, after=rng.randrange(CALLS))
+        add_faults(layer, rng)
+        self.run_program(layer, "live", root, str(rng.getrandbits(32)), statuses=(0, -signal.SIGKILL))
+        layer.close()
+
+        disk.cut_power()
+        disk.boot()
+        checked = self.check_logs(faultfs.Layer(self.folder, root, boot_id=str(uuid.uuid4())), harness.read(history))
+        shutil.rmtree(root)
+        return checked
+
+    def lives(self, kind):
+        disk = Disk(os.path.join(self.folder, "disk"), kind, 64)
+        self.addCleanup(disk.close)
+
+        seed, checked = harness.seed(), 0
+        for life in range(LIVES):
+            with self.subTest(life=life):
+                checked += self.live_and_check(disk, life, random.Random(f"{seed}-{kind}-{life}"))
+        self.assertGreater(checked, 0)
+
+    def test_ext4(self):
+        self.lives("ext4")
+
+    def test_xfs(self):
+        self.lives("xfs")
+
+    def test_btrfs(self):
+        self.lives("btrfs")
+
+
 if __name__ == "__main__":
-    harness.main()
+    harness.main(mounts=True)
