@@ -428,7 +428,12 @@ int metalog_log_recover_tail(struct metalog_log *log, struct sti_err *err)
         }
 
         struct rewrite_piece frame = {.data = log->frame, .pos = log->last_pos, .len = header.len};
-        int error = state == STI_FRAME_SOUND ? rewrite_pieces(log->fd, &frame, 1) : EIO;
+        struct disk_reserve_use use = {.dir_fd = log->dir_fd};
+        int error;
+        do {
+            error = state == STI_FRAME_SOUND ? rewrite_pieces(log->fd, &frame, 1) : EIO;
+        } while (disk_reserve_retry(&use, error == ENOSPC || error == EDQUOT));
+
         if (error != 0) {
             return metalog_io_error(log->path, err, "writing its last frame again", error);
         }

@@ -72,7 +72,13 @@ void seglog_mark_sync_failed(const struct seglog_store *store, const char *name)
 {
     char path[NAME_MAX + 1 + sizeof SEGLOG_FILE_SYNC_FAILED];
     (void)snprintf(path, sizeof path, "%s/" SEGLOG_FILE_SYNC_FAILED, name);
-    seglog_fd_close(openat(store->dir_fd, path, O_WRONLY | O_CREAT | O_CLOEXEC, 0640));
+
+    struct disk_reserve_use use = seglog_reserve_use(store, SEGLOG_TO_FREE);
+    int fd;
+    do {
+        fd = openat(store->dir_fd, path, O_WRONLY | O_CREAT | O_CLOEXEC, 0640);
+    } while (disk_reserve_retry(&use, fd < 0 && (errno == ENOSPC || errno == EDQUOT)));
+    seglog_fd_close(fd);
 }
 
 void seglog_poison(struct sti_storage_partition *part, const struct sti_err *err)

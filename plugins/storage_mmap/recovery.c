@@ -676,13 +676,18 @@ static int rewrite_unsynced(struct scan *s, const struct seglog_segment *seg, st
     uint64_t pos = seg->size - MIN((uint64_t)seg->size, s->group);
 
     for (; pos < seg->size; pos += REWRITE_STEP) {
-        int rc = rewrite_cached(s->fd, pos, MIN(seg->size - pos, (uint64_t)REWRITE_STEP));
-        if (rc != 0) {
-            seglog_mark_sync_failed(part->store, part->name); /* it may have left a hole */
-        } else {
+        struct disk_reserve_use use = seglog_reserve_use(part->store, SEGLOG_TO_FREE);
+        int rc;
+        do {
+            rc = rewrite_cached(s->fd, pos, MIN(seg->size - pos, (uint64_t)REWRITE_STEP));
+            if (rc != 0) {
+                seglog_mark_sync_failed(part->store, part->name); /* it may have left a hole */
+            }
+        } while (seglog_reserve_retry_errno(part->store, &use, rc));
+
+        if (rc == 0) {
             rc = report_progress(s, 0);
         }
-
         if (rc != 0) {
             return sti_err_set(err, sti_errno_status(rc),
                                "%s: segment %020" PRId64 ": write its unsynced end: %s", part->name,
