@@ -9,7 +9,7 @@ foreach(name address containers cores escape hash_table listen siphash units xal
   streamit_unit_test(test_base_${name} tests/test_${name}.c LINK lib_base)
 endforeach()
 streamit_unit_test(test_base_disk_reserve tests/test_disk_reserve.c LINK lib_base streamit_test_host)
-target_link_options(test_base_disk_reserve PRIVATE -Wl,--wrap=fallocate64)
+target_link_options(test_base_disk_reserve PRIVATE -Wl,--wrap=fallocate64,--wrap=ftruncate64)
 streamit_unit_test(test_base_rewrite tests/test_rewrite.c LINK lib_base)
 target_link_options(test_base_rewrite PRIVATE -Wl,--wrap=pwrite64,--wrap=fcntl64)
 target_compile_definitions(test_base_units PRIVATE EXAMPLES="${PROJECT_SOURCE_DIR}/tests/lib/units_examples.txt")

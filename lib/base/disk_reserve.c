@@ -190,6 +190,17 @@ bool disk_reserve_retry(struct disk_reserve_use *use, bool disk_is_full)
     return retries;
 }
 
+int disk_reserve_truncate(int dir_fd, int fd, uint64_t size)
+{
+    struct disk_reserve_use use = {.dir_fd = dir_fd};
+    int error;
+
+    do {
+        error = ftruncate(fd, (off_t)size) == 0 ? 0 : errno;
+    } while (disk_reserve_retry(&use, error == ENOSPC || error == EDQUOT));
+    return error;
+}
+
 int disk_reserve_probe(int dir_fd, uint64_t bytes)
 {
     int fd =

@@ -42,6 +42,10 @@ int disk_reserve_resize(int dir_fd, uint64_t bytes);
  * @return true if space was released. Otherwise the reserve is as full again as the disk allows */
 bool disk_reserve_retry(struct disk_reserve_use *use, bool disk_is_full);
 
+/* Truncate a file, with all of the reserve if necessary: a full XFS can refuse even that.
+ * @return 0 or an errno */
+int disk_reserve_truncate(int dir_fd, int fd, uint64_t size);
+
 /* Find out whether the folder takes a new file of `bytes`, by writing and deleting one.
  * @return 0 or an errno */
 int disk_reserve_probe(int dir_fd, uint64_t bytes);

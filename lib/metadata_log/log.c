@@ -410,8 +410,11 @@ int metalog_log_recover_tail(struct metalog_log *log, struct sti_err *err)
     STI_CRASH_POINT("metadata.tail.before_cut");
 
     /* Truncate even a tail of zeros, so that the space after the end is newly allocated. */
-    if ((uint64_t)st.st_size > log->pos && ftruncate(log->fd, (off_t)log->pos) != 0) {
-        return metalog_io_error(log->path, err, "cutting its tail", errno);
+    if ((uint64_t)st.st_size > log->pos) {
+        int error = disk_reserve_truncate(log->dir_fd, log->fd, log->pos);
+        if (error != 0) {
+            return metalog_io_error(log->path, err, "cutting its tail", error);
+        }
     }
 
     STI_CRASH_POINT("metadata.tail.after_cut");
@@ -521,7 +524,7 @@ static int append_once(struct metalog_log *log, const struct metalog_command *co
         STI_CRASH_POINT("metadata.append.before_undo");
 
         /* Remove the partial frame, so that a refused command cannot appear after a restart. */
-        if (ftruncate(log->fd, (off_t)log->pos) != 0 || fdatasync(log->fd) != 0) {
+        if (disk_reserve_truncate(log->dir_fd, log->fd, log->pos) != 0 || fdatasync(log->fd) != 0) {
             *uncertain = true;
             log->ready = false;
             return rc;

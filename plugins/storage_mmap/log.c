@@ -589,7 +589,7 @@ static bool undo_runs(struct sti_storage_partition *part, const struct run *firs
     if (ok && first->file != NULL) {
         seg->write_size = seg->size;
         if (STI_FAULT("segment.append.undo_write") != 0 ||
-            ftruncate(first->file->log_fd, seg->size) != 0) {
+            disk_reserve_truncate(part->store->dir_fd, first->file->log_fd, seg->size) != 0) {
             ok = false;
         }
         seg->reserved_end = seg->size;

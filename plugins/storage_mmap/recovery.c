@@ -261,8 +261,8 @@ static int cut_tail(struct scan *s, uint32_t i, uint32_t pos, struct sti_err *er
     if (rc == 0) {
         rc = STI_FAULT("recover.before_cut");
     }
-    if (rc == 0 && pos < seg->size && ftruncate(s->fd, pos) != 0) {
-        rc = errno;
+    if (rc == 0 && pos < seg->size) {
+        rc = disk_reserve_truncate(part->store->dir_fd, s->fd, pos);
     }
     if (rc != 0) {
         return sti_err_set(err, STI_E_IO, "%s: cut the tail: %s", part->name, strerror(rc));

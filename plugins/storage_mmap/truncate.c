@@ -490,12 +490,12 @@ static int cut_files(struct sti_storage_partition *part, int dir_fd,
         char name[SEGLOG_NAME_LEN];
         sti_log_name(swap, seg->base_offset, ".log.swap");
         sti_log_name(name, seg->base_offset, ".log");
-        rc = renameat(dir_fd, swap, dir_fd, name);
+        rc = renameat(dir_fd, swap, dir_fd, name) == 0 ? 0 : errno;
     } else {
-        rc = ftruncate(file->log_fd, seg->size);
+        rc = disk_reserve_truncate(part->store->dir_fd, file->log_fd, seg->size);
     }
     if (rc != 0) {
-        return errno;
+        return rc;
     }
 
     return STI_FAULT("truncate.after_cut");

@@ -1,7 +1,7 @@
 /* test_disk_reserve.c -- tests how the reserve grows, is released and is taken back.
  *
  * The linker wraps fallocate, so that a test can limit the size of the file, or make the call
- * allocate nothing.
+ * allocate nothing. It also wraps ftruncate.
  */
 #include <errno.h>
 #include <fcntl.h>
@@ -20,11 +20,23 @@ enum { UNIT = DISK_RESERVE_UNIT, SIZE = 16 * UNIT };
 
 int __real_fallocate64(int fd, int mode, off_t pos, off_t len);
 int __wrap_fallocate64(int fd, int mode, off_t pos, off_t len);
+int __real_ftruncate64(int fd, off_t len);
+int __wrap_ftruncate64(int fd, off_t len);
 
 static char *dir;
 static int dir_fd;
 static off_t room;
 static bool only_pretends;
+static int refusing_fd = -1; /* its truncation needs half of the reserve */
+
+int __wrap_ftruncate64(int fd, off_t len)
+{
+    if (fd == refusing_fd && disk_reserve_size(dir_fd) > SIZE / 2) {
+        errno = ENOSPC;
+        return -1;
+    }
+    return __real_ftruncate64(fd, len);
+}
 
 int __wrap_fallocate64(int fd, int mode, off_t pos, off_t len)
 {
@@ -141,6 +153,21 @@ static void test_random_bytes_replace_a_pretended_allocation(void **state)
     assert_memory_not_equal(first, last, sizeof first);
 }
 
+static void test_a_truncation_gets_space(void **state)
+{
+    (void)state;
+    assert_int_equal(disk_reserve_resize(dir_fd, SIZE), 0);
+
+    refusing_fd = openat(dir_fd, "log", O_WRONLY | O_CREAT | O_CLOEXEC, 0600);
+    assert_int_equal(write(refusing_fd, "records", 7), 7);
+    assert_int_equal(disk_reserve_truncate(dir_fd, refusing_fd, 3), 0);
+    assert_int_equal(lseek(refusing_fd, 0, SEEK_END), 3);
+    assert_int_equal(disk_reserve_size(dir_fd), SIZE);
+
+    (void)close(refusing_fd);
+    refusing_fd = -1;
+}
+
 static void test_a_probe_leaves_nothing(void **state)
 {
     (void)state;
@@ -161,6 +188,7 @@ int main(void)
         TEST(without_a_reserve_nothing_is_repeated),
         TEST(a_sparse_copy_is_filled_again),
         TEST(random_bytes_replace_a_pretended_allocation),
+        TEST(a_truncation_gets_space),
         TEST(a_probe_leaves_nothing),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
