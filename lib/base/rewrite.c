@@ -69,6 +69,13 @@ static int read_direct(struct window *w)
     return fcntl(w->fd, F_SETFL, flags) == 0 ? rc : errno;
 }
 
+/* Read the window from the disk, except for the pages that cannot be dropped. */
+static int read_dropped(struct window *w)
+{
+    drop_pages(w, 0, w->len);
+    return read_window(w, w->found, &w->found_len);
+}
+
 static int read_disk(struct window *w)
 {
     if (w->has_direct) {
@@ -79,8 +86,7 @@ static int read_disk(struct window *w)
         w->has_direct = false;
     }
 
-    drop_pages(w, 0, w->len);
-    return read_window(w, w->found, &w->found_len);
+    return read_dropped(w);
 }
 
 static int write_part(const struct window *w, size_t from, size_t to)
@@ -187,16 +193,20 @@ static int write_missing(struct window *w, enum drop drop)
 /* Make the disk have w->wanted. @param has_copy  the caller has these bytes in another place */
 static int settle(struct window *w, bool has_copy)
 {
-    /* Some file systems silently serve a direct read from the cache, as ext4 with data=journal. */
-    if (has_copy) {
-        drop_pages(w, 0, w->len);
-    }
-
     int rc = read_disk(w);
 
-    /* A page that is in use may have answered that read, and the caller will give up its copy. */
+    /* The caller will give up its copy, so the page cache must not have answered that read. Some
+     * file systems silently use it for a direct read, as ext4 does with data=journal. */
     if (has_copy && !w->has_direct) {
         w->found_len = 0;
+    } else if (has_copy && rc == 0 && is_complete(w)) {
+        rc = read_dropped(w);
+    }
+
+    /* Blocks can be unreadable from a failed write until the next one. */
+    if (rc == EIO) {
+        w->found_len = 0;
+        rc = 0;
     }
 
     for (enum drop drop = DROP_NOTHING; rc == 0 && !is_complete(w); drop++) {
