@@ -5,7 +5,6 @@
 #include <fcntl.h>
 #include <linux/fiemap.h>
 #include <linux/fs.h>
-#include <stdbool.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/ioctl.h>
@@ -74,19 +73,6 @@ static int read_dropped(struct window *w)
 {
     drop_pages(w, 0, w->len);
     return read_window(w, w->found, &w->found_len);
-}
-
-static int read_disk(struct window *w)
-{
-    if (w->has_direct) {
-        int rc = read_direct(w);
-        if (rc != EINVAL) {
-            return rc;
-        }
-        w->has_direct = false;
-    }
-
-    return read_dropped(w);
 }
 
 static int write_part(const struct window *w, size_t from, size_t to)
@@ -162,6 +148,22 @@ static bool is_complete(const struct window *w)
     return !next_missing(w, &from, &to);
 }
 
+/* Fill w->found. Neither kind of read is enough alone. A drop skips pages that are in use. And a
+ * direct read may silently use the cache: on btrfs from an inline or compressed extent on, and on
+ * ext4 with data=journal. */
+static int read_disk(struct window *w)
+{
+    if (w->has_direct) {
+        int rc = read_direct(w);
+        w->has_direct = rc != EINVAL;
+        if (w->has_direct && (rc != 0 || !is_complete(w))) {
+            return rc;
+        }
+    }
+
+    return read_dropped(w);
+}
+
 /* What is dropped before a write, in the order of the attempts. */
 enum drop {
     DROP_NOTHING, /* so the cache keeps its copy for as long as the disk fails */
@@ -191,16 +193,13 @@ static int write_missing(struct window *w, enum drop drop)
 }
 
 /* Make the disk have w->wanted. @param has_copy  the caller has these bytes in another place */
-static int settle(struct window *w, bool has_copy)
+static int settle(struct window *w, bool has_copy, bool has_failed)
 {
     int rc = read_disk(w);
 
-    /* The caller will give up its copy, so the page cache must not have answered that read. Some
-     * file systems silently use it for a direct read, as ext4 does with data=journal. */
-    if (has_copy && !w->has_direct) {
+    /* A page that is in use may have answered both reads, and the caller will give up its copy. */
+    if (has_failed || (has_copy && !w->has_direct)) {
         w->found_len = 0;
-    } else if (has_copy && rc == 0 && is_complete(w)) {
-        rc = read_dropped(w);
     }
 
     /* Blocks can be unreadable from a failed write until the next one. */
@@ -256,7 +255,7 @@ static int fill(struct window *w, uint64_t pos, const struct rewrite_piece *piec
     return 0;
 }
 
-int rewrite_pieces(int fd, const struct rewrite_piece *pieces, size_t count)
+int rewrite_pieces(int fd, const struct rewrite_piece *pieces, size_t count, bool has_failed)
 {
     if (count == 0) {
         return 0;
@@ -295,7 +294,7 @@ int rewrite_pieces(int fd, const struct rewrite_piece *pieces, size_t count)
 
         rc = fill(&w, pos, pieces + i, count - i);
         if (rc == 0) {
-            rc = settle(&w, /* has_copy */ pieces[i].data != NULL);
+            rc = settle(&w, /* has_copy */ pieces[i].data != NULL, has_failed);
         }
     }
 
@@ -305,5 +304,6 @@ int rewrite_pieces(int fd, const struct rewrite_piece *pieces, size_t count)
 
 int rewrite_cached(int fd, uint64_t pos, uint64_t len)
 {
-    return rewrite_pieces(fd, &(struct rewrite_piece){.pos = pos, .len = len}, 1);
+    const struct rewrite_piece range = {.pos = pos, .len = len};
+    return rewrite_pieces(fd, &range, 1, /* has_failed */ false);
 }

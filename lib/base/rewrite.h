@@ -5,10 +5,10 @@
  * with a successful sync: since 6.12.31, ext4 of Debian 13 leaves the extent unwritten while that
  * page is cached, and the disk returns zeros for it and for all that is appended to it.
  *
- * These functions compare the bytes with a direct read. They write the pages that differ, and read
- * them back. If that has not helped, they drop these pages from the cache, and write them again.
- * What the disk has is not written, so it needs no free space. Without O_DIRECT, they drop the
- * pages before each read, and always write the pieces.
+ * These functions compare the bytes with the disk. They write the pages that differ, and read them
+ * back. If that has not helped, they drop these pages from the cache, and write them again. What
+ * the disk has is not written, so it needs no free space. Without O_DIRECT, pieces are always
+ * written.
  *
  * `fd` is open for reading and writing, and no other thread uses it. The caller syncs it
  * afterwards. Both return 0 or an errno. EIO may mean that a reader still holds a page, which
@@ -18,6 +18,7 @@
 #ifndef STREAMIT_LIB_BASE_REWRITE_H
 #define STREAMIT_LIB_BASE_REWRITE_H
 
+#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 
@@ -29,8 +30,9 @@ struct rewrite_piece {
 };
 
 /* Put the pieces on the disk. They are sorted by position. They may extend the file, but not leave
- * a gap after its end. */
-int rewrite_pieces(int fd, const struct rewrite_piece *pieces, size_t count);
+ * a gap after its end.
+ * @param has_failed  a write is known to have failed, and readers may hold its pages: write all */
+int rewrite_pieces(int fd, const struct rewrite_piece *pieces, size_t count, bool has_failed);
 
 /* Put on the disk what a read of this range returns. The range lies within the file. */
 int rewrite_cached(int fd, uint64_t pos, uint64_t len);

@@ -424,7 +424,9 @@ int metalog_log_recover_tail(struct metalog_log *log, struct sti_err *err)
         }
 
         struct rewrite_piece frame = {.data = log->frame, .pos = log->last_pos, .len = header.len};
-        int error = state == STI_FRAME_SOUND ? rewrite_pieces(log->fd, &frame, 1) : EIO;
+        int error = state == STI_FRAME_SOUND
+                        ? rewrite_pieces(log->fd, &frame, 1, /* has_failed */ false)
+                        : EIO;
         if (error != 0) {
             return metalog_io_error(log->path, err, "writing its last frame again", error);
         }

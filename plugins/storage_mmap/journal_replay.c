@@ -58,7 +58,8 @@ static int replay_segment(int dir_fd, const uint8_t *const *entries, size_t coun
     }
 
     if (rc == 0) {
-        rc = rewrite_pieces(fd, pieces, used);
+        bool has_failed = faccessat(dir_fd, SEGLOG_FILE_SYNC_FAILED, F_OK, 0) == 0;
+        rc = rewrite_pieces(fd, pieces, used, has_failed);
     }
     free(pieces);
 

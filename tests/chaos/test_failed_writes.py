@@ -166,7 +166,7 @@ class Simulated(Cases, cluster.ClusterCase):
         in_use = self.layer.rule("drop", path=SEGMENTS, error=errno.EBUSY)
         self.fail_after_the_journal(node)
 
-        # One attempt drops three times at most. So a whole one has met a healthy disk after this.
+        # An attempt drops only a few times. So after this, a whole one has met a healthy disk.
         hits = in_use.hits
         harness.until("the replay is repeated", lambda: in_use.hits > hits + 6 or node.events("partition_reopened"))
         self.assertFalse(self.produce(node, b"too early"))

@@ -106,7 +106,7 @@ static void pieces_fill_holes_and_extend_the_file(void **state)
         spoil(4999);
         spoil(MIB);
 
-        assert_int_equal(rewrite_pieces(fd, pieces, sizeof pieces / sizeof *pieces), 0);
+        assert_int_equal(rewrite_pieces(fd, pieces, sizeof pieces / sizeof *pieces, false), 0);
         expect_all();
     }
 }
@@ -122,13 +122,17 @@ static void what_the_disk_has_is_not_written(void **state)
     assert_int_equal(fcntl(fd, F_SETFL, 0), 0);
 
     store(FILE_BYTES);
-    assert_int_equal(rewrite_pieces(fd, &all, 1), 0);
+    assert_int_equal(rewrite_pieces(fd, &all, 1, false), 0);
     assert_int_equal(rewrite_cached(fd, 1, FILE_BYTES - 1), 0);
     assert_int_equal(written_bytes, 0);
 
     spoil(2 * MIB + 1);
-    assert_int_equal(rewrite_pieces(fd, &all, 1), 0);
+    assert_int_equal(rewrite_pieces(fd, &all, 1, false), 0);
     assert_int_equal(written_bytes, sysconf(_SC_PAGESIZE));
+
+    written_bytes = 0;
+    assert_int_equal(rewrite_pieces(fd, &all, 1, /* has_failed */ true), 0);
+    assert_int_equal(written_bytes, FILE_BYTES);
     expect_all();
 }
 
@@ -142,7 +146,7 @@ static void without_direct_reads_the_pieces_are_always_written(void **state)
     assert_int_equal(rewrite_cached(fd, 0, FILE_BYTES), 0);
     assert_int_equal(written_bytes, 0);
 
-    assert_int_equal(rewrite_pieces(fd, &all, 1), 0);
+    assert_int_equal(rewrite_pieces(fd, &all, 1, false), 0);
     assert_int_equal(written_bytes, FILE_BYTES);
     expect_all();
 }
@@ -155,7 +159,7 @@ static void a_write_that_cannot_be_read_back_is_an_error(void **state)
     store(FILE_BYTES);
     spoil(50);
     loses_writes = true;
-    assert_int_equal(rewrite_pieces(fd, &first, 1), EIO);
+    assert_int_equal(rewrite_pieces(fd, &first, 1, false), EIO);
 }
 
 #define CASE(f) cmocka_unit_test_setup_teardown(f, setup, teardown)
