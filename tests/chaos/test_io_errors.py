@@ -38,6 +38,14 @@ def batch(topic, number):
     return record_batch.encode([b"%s %d " % (topic.encode(), number) + b"x" * 700])
 
 
+def has_direct_reads(path):
+    try:
+        os.close(os.open(path, os.O_RDWR | os.O_CREAT | os.O_DIRECT))
+    except OSError:
+        return False
+    return True
+
+
 class FailingDiskCase(harness.TestCase):
     """A node over a folder with some data, and the book of what it has acknowledged."""
 
@@ -514,7 +522,8 @@ class ReadOnly(FailingDiskCase):
         node = self.node()
         shutil.copytree(base, node.data_dir)
         layer = self.under_layer(node)
-        rule = layer.rule("write", path="metadata_local/log-*", error=errno.EIO, after=1)  # recovery writes once
+        start_writes = 0 if has_direct_reads(self.path("probe")) else 1  # the last frame, if it cannot be checked
+        rule = layer.rule("write", path="metadata_local/log-*", error=errno.EIO, after=start_writes)
         node.start()
         self.visible(node, "the leader epochs could not be raised")
         with grpc_client.Client(node) as client:

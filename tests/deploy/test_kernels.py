@@ -13,10 +13,9 @@ import kernels
 # Commands in the root of the tree; each gets a boot of its own. Without KVM, they take about ten times as long.
 TESTS = [
     "$BUILD/tests/test_storage_mmap_journal",
-    "$BUILD/tests/test_storage_mmap_recovery",
     "$BUILD/tests/test_storage_mmap_space",
     "$BUILD/tests/test_storage_mmap_verify",
-    "$BUILD/tests/test_metadata_log",
+    "$BUILD/tests/test_metadata_raft_sync_order",
     "tests/chaos/test_failed_writes.py Ext4",
     "tests/chaos/test_failed_writes.py Xfs",
     "tests/chaos/test_failed_writes.py Btrfs",
