@@ -434,7 +434,9 @@ int metalog_log_recover_tail(struct metalog_log *log, struct sti_err *err)
         struct disk_reserve_use use = {.dir_fd = log->dir_fd};
         int error;
         do {
-            error = state == STI_FRAME_SOUND ? rewrite_pieces(log->fd, &frame, 1) : EIO;
+            error = state == STI_FRAME_SOUND
+                        ? rewrite_pieces(log->fd, &frame, 1, /* has_failed */ false)
+                        : EIO;
         } while (disk_reserve_retry(&use, error == ENOSPC || error == EDQUOT));
 
         if (error != 0) {
