@@ -59,7 +59,7 @@ static void measure(struct broker_partition *part, struct broker_log *log, int64
     while (vt->segment(log->store, out->end, &end, &bytes, &newest_ms) == STI_OK && end <= limit) {
         bool dirty = end > out->compacted.end;
         if (dirty && values->min_compaction_lag_ms > 0 && !catalog_is_state_topic(part->topic) &&
-            (newest_ms > young_ms || broker_arrival_read_ms(log, end) > young_ms)) {
+            broker_age_basis_ms(log, end, newest_ms) > young_ms) {
             break;
         }
         *(dirty ? &out->dirty : &out->clean) += bytes;
@@ -88,6 +88,9 @@ static bool is_due(struct broker_partition *part, struct broker_log *log,
     if (sizes->dirty > 0 && values->max_compaction_lag_ms < now_ms) {
         (void)log->vt->headers(log->store, sizes->dirty_start, sizes->dirty_start + 1, first_time,
                                &first_ms, NULL);
+        if (broker_clock_is_future(part->broker, first_ms)) {
+            first_ms = broker_age_basis_ms(log, sizes->dirty_start + 1, first_ms);
+        }
     }
 
     bool expired = sizes->compacted.horizon_ms > 0 && sizes->compacted.horizon_ms <= now_ms;

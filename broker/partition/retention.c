@@ -6,6 +6,7 @@
  * (limits/diskspace.c).
  *
  * The age of a segment counts from its newest timestamp or its arrival (age/), whichever is later.
+ * A timestamp in the future does not count, or it would keep all later segments too.
  * Only the leader applies the retention settings; a follower adopts the leader's log start offset.
  * Deletion stops at the first transaction that has no marker (broker_deletable_end). The active
  * segment is deleted only by age, so that records expire even if the topic is idle. For the same
@@ -66,13 +67,17 @@ static bool oldest_is_expired(struct broker_partition *part, struct broker_log *
 
     /* A clock that has jumped forward would expire everything. */
     int64_t now_ms = keep.ms < 0 ? -1 : broker_clock_reached(part->broker);
-    if (now_ms < 0 || newest_ms >= now_ms - keep.ms) {
+    if (now_ms < 0) {
         return false;
     }
 
-    if (!keep.is_local) {
-        int64_t arrived_ms = broker_arrival_read_ms(log, *end);
-        newest_ms = MAX(newest_ms, arrived_ms);
+    bool is_future = broker_clock_is_future(part->broker, newest_ms);
+    if (!is_future && newest_ms >= now_ms - keep.ms) {
+        return false;
+    }
+
+    if (is_future || !keep.is_local) {
+        newest_ms = broker_age_basis_ms(log, *end, newest_ms);
     }
 
     /* Without an arrival, a clock in 1970 or an old storage plugin may leave no plausible time. */

@@ -417,6 +417,97 @@ static void the_pause_after_a_gap_spares_nothing_that_had_expired(void **state)
     START_AFTER(1, 1);
 }
 
+/* ---- timestamps in the future ---------------------------------------------------------------- */
+
+static void allow_any_timestamp(struct fixture *fix)
+{
+    assert_int_equal(fix_alter(fix, "t", -1, "message.timestamp.after.max.ms", "10000d"), STI_OK);
+}
+
+static void a_record_from_a_clock_that_was_ahead_stops_no_retention(void **state)
+{
+    struct fixture *fix = *state;
+
+    prepare(fix);
+    clock_move(365 * DAY_MS);
+    put(fix, 0);
+    run_minutes(2);
+    clock_move(-365 * DAY_MS);
+    put(fix, 0);
+
+    START_AFTER(57, 0);
+    START_AFTER(6, 2);
+}
+
+static void a_future_timestamp_counts_from_its_arrival(void **state)
+{
+    struct fixture *fix = *state;
+
+    prepare(fix);
+    allow_any_timestamp(fix);
+    put(fix, -365 * DAY_MS);
+    START_AFTER(30, 0);
+    put(fix, -365 * DAY_MS); /* in the active segment */
+    fix_restart(fix);
+
+    START_AFTER(29, 0);
+    START_AFTER(3, 1);
+    START_AFTER(27, 1);
+    START_AFTER(3, 2);
+}
+
+static void a_timestamp_that_is_a_little_ahead_counts(void **state)
+{
+    struct fixture *fix = *state;
+
+    prepare(fix);
+    put(fix, -30 * MINUTE_MS);
+    START_AFTER(89, 0);
+    START_AFTER(3, 1);
+}
+
+static void the_basis_timestamp_keeps_a_future_record(void **state)
+{
+    struct fixture *fix = *state;
+
+    prepare(fix);
+    allow_any_timestamp(fix);
+    assert_int_equal(fix_alter(fix, "t", -1, "retention.basis", "timestamp"), STI_OK);
+    put(fix, -5 * HOUR_MS);
+    START_AFTER(359, 0);
+    START_AFTER(3, 1);
+}
+
+static void a_future_record_from_before_the_upgrade_counts_from_the_start(void **state)
+{
+    struct fixture *fix = *state;
+
+    prepare(fix);
+    allow_any_timestamp(fix);
+    put(fix, -365 * DAY_MS);
+    fix_stop(fix);
+    note_set(fix, NULL);
+    fix_start(fix);
+
+    START_AFTER(59, 0);
+    START_AFTER(3, 1);
+}
+
+/* The timestamp is right, and the marks of two wrong boots are years apart. */
+static void clocks_that_are_behind_delete_no_record_early(void **state)
+{
+    struct fixture *fix = *state;
+
+    prepare(fix);
+    put(fix, 0);
+    restart_after(fix, -3650 * DAY_MS);
+    START_AFTER(20, 0);
+    restart_after(fix, 1000 * DAY_MS);
+
+    START_AFTER(39, 0);
+    START_AFTER(23, 1);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -440,6 +531,12 @@ int main(void)
         TEST(a_boot_a_year_ahead),
         TEST(short_runs_share_one_pause),
         TEST(the_pause_after_a_gap_spares_nothing_that_had_expired),
+        TEST(a_record_from_a_clock_that_was_ahead_stops_no_retention),
+        TEST(a_future_timestamp_counts_from_its_arrival),
+        TEST(a_timestamp_that_is_a_little_ahead_counts),
+        TEST(the_basis_timestamp_keeps_a_future_record),
+        TEST(a_future_record_from_before_the_upgrade_counts_from_the_start),
+        TEST(clocks_that_are_behind_delete_no_record_early),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

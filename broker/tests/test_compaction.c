@@ -140,6 +140,7 @@ struct writer {
 };
 
 struct world {
+    int64_t ahead_ms; /* of the timestamps */
     struct fixture *fix;
     const char *topic;
     unsigned seed;
@@ -191,8 +192,8 @@ static void write_records(struct world *w)
 
         memcpy(padding, &value, sizeof value);
         w->value[key] = deletes ? 0 : value;
-        assert_int_equal(sti_batch_builder_append(builder, sti_now_ms(&w->fix->host), &key,
-                                                  sizeof key, deletes ? NULL : padding,
+        assert_int_equal(sti_batch_builder_append(builder, sti_now_ms(&w->fix->host) + w->ahead_ms,
+                                                  &key, sizeof key, deletes ? NULL : padding,
                                                   sizeof value + (size_t)pick(w, 200), NULL, 0,
                                                   NULL),
                          STI_OK);
@@ -404,6 +405,27 @@ static void test_idle_log(void **state)
 
     write_records(&w);
     (void)check(&w);
+    world_end(&w);
+}
+
+static void test_future_timestamps_stop_no_compaction(void **state)
+{
+    struct fixture *fix = *state;
+    struct world w;
+
+    world_begin(&w, fix, 5);
+    w.ahead_ms = INT64_C(365) * 86400000;
+    assert_int_equal(fix_alter(fix, "t", -1, "message.timestamp.after.max.ms", "1000d"), STI_OK);
+    assert_int_equal(fix_alter(fix, "t", -1, "segment.bytes", "1000000"), STI_OK);
+    assert_int_equal(fix_alter(fix, "t", -1, "min.compaction.lag.ms", "1"), STI_OK);
+
+    for (int i = 0; i < 50; i++) {
+        write_records(&w);
+    }
+
+    assert_true(check(&w).records > KEYS);
+    assert_int_equal(fix_alter(fix, "t", -1, "max.compaction.lag.ms", "1"), STI_OK);
+    (void)settle(&w, KEYS);
     world_end(&w);
 }
 
@@ -702,6 +724,7 @@ int main(void)
         cmocka_unit_test_setup_teardown(test_the_defaults_follow_the_machine, setup, teardown),
         cmocka_unit_test_setup_teardown(test_model, setup, teardown),
         cmocka_unit_test_setup_teardown(test_idle_log, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_future_timestamps_stop_no_compaction, setup, teardown),
         cmocka_unit_test_setup_teardown(test_little_memory, setup, teardown),
         cmocka_unit_test_setup_teardown(test_a_batch_that_cannot_be_compacted_is_refused, setup,
                                         teardown),

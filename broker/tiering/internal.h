@@ -441,6 +441,10 @@ bool tier_segment_is_closed(struct broker_partition *part, int64_t offset, int64
 /* True if retention drops the first object of a remote log. */
 bool tier_is_expired(struct broker *broker, const struct broker_remote_view *view,
                      const struct catalog_remote *remote, int64_t now_ms);
+/* True if the cluster state counts the age of the first object from a time in the future. The next
+ * version corrects that. */
+bool tier_has_future_age(struct broker *broker, const struct broker_remote_view *view,
+                         int64_t now_ms);
 /* Start a job whose inputs are set. It sets `ended` and io.status last; then the caller frees
  * it. */
 void tier_publish_start(struct tier_publish *publish);

@@ -186,14 +186,36 @@ static int64_t arrived_ms(const struct tier_publish *publish, const struct tier_
     return broker_clock_correct(broker, object->arrived_ms, now_ms);
 }
 
+/* True if a time is in the future, and the clock is not to blame. */
+static bool is_surely_future(struct broker *broker, int64_t time_ms, int64_t now_ms)
+{
+    return now_ms >= 0 && broker_clock_is_future(broker, time_ms) &&
+           !broker_clock_may_be_behind(broker);
+}
+
 /* The timestamp that decides when an object of the manifest expires. */
 static int64_t age_timestamp(const struct tier_publish *publish, const struct tier_object *object)
 {
-    if (publish->view.counts_arrival && object->arrived_ms > 0) {
-        int64_t time_ms = arrived_ms(publish, object);
-        return MAX(object->max_timestamp, time_ms);
+    struct broker *broker = publish->part->broker;
+    bool has_arrival = publish->view.counts_arrival && object->arrived_ms > 0;
+    bool has_time = has_arrival || object->max_timestamp >= STI_TIMESTAMP_MS_MIN;
+    int64_t time_ms = has_time ? object->max_timestamp : object->time_ms;
+
+    if (!publish->view.counts_arrival) {
+        return time_ms;
     }
-    return object->max_timestamp >= STI_TIMESTAMP_MS_MIN ? object->max_timestamp : object->time_ms;
+
+    /* The upload is a bound for an arrival that is not known. */
+    int64_t arrival_ms = 0;
+    if (has_arrival) {
+        arrival_ms = arrived_ms(publish, object);
+    } else if (broker_clock_is_future(broker, time_ms)) {
+        arrival_ms = broker_clock_correct(broker, object->time_ms, sti_now_ms(broker->host));
+    }
+
+    /* If even the arrival is in the future, look again after one period. */
+    time_ms = broker_clock_age_basis(broker, time_ms, arrival_ms);
+    return is_surely_future(broker, time_ms, publish->now_ms) ? sti_now_ms(broker->host) : time_ms;
 }
 
 /* Set the fields of the new remote log that are derived from its objects. */
@@ -555,8 +577,9 @@ static void upload_next(struct tier_io *io)
     bool is_postponed =
         remote->first_timestamp > view->committed.first_timestamp &&
         tier_is_expired(publish->part->broker, view, &view->committed, publish->now_ms);
-    bool needs_version =
-        publish->adopted || publish->kept.last > 0 || view->outdated || is_postponed;
+    bool needs_version = publish->adopted || publish->kept.last > 0 || view->outdated ||
+                         is_postponed ||
+                         tier_has_future_age(publish->part->broker, view, publish->now_ms);
 
     if (remote->end < remote->start) { /* a deletion has split this batch */
         tier_upload(publish, remote->start, upload_next);
@@ -589,6 +612,13 @@ bool tier_is_expired(struct broker *broker, const struct broker_remote_view *vie
     /* now_ms is negative while the clock cannot be trusted. */
     return view->retention_ms >= 0 && now_ms >= 0 &&
            broker_clock_is_older(broker, remote->first_timestamp, now_ms, view->retention_ms);
+}
+
+bool tier_has_future_age(struct broker *broker, const struct broker_remote_view *view,
+                         int64_t now_ms)
+{
+    return view->counts_arrival && view->retention_ms >= 0 &&
+           is_surely_future(broker, view->committed.first_timestamp, now_ms);
 }
 
 static bool needs_page(const struct tier_publish *publish, const struct tier_object *object)

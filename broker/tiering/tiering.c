@@ -223,7 +223,8 @@ static bool manifest_is_due(const struct round *round, const struct tier_log *lo
     bool looks = view->manifest_missing || broker_start_is_unknown(log->part) ||
                  (view->committed.version == 0 && view->local_start > 0 && !log->term.checked);
     return looks || view->outdated || (waits_of(view) & 1u << BROKER_WAIT_DELETE) != 0 ||
-           tier_is_expired(log->part->broker, view, &view->committed, round->now_ms);
+           tier_is_expired(log->part->broker, view, &view->committed, round->now_ms) ||
+           tier_has_future_age(log->part->broker, view, round->now_ms);
 }
 
 /* Start a job, unless too many run. `upload_end` and `all` are the results of upload_plan. */

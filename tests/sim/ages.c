@@ -1,9 +1,9 @@
 /* ages.c -- the scenario --ages: records and offsets are kept for their retention time, and no longer.
  *
- * A producer writes records that are on time, a month old, or stamped by the clock of the machines.
- * After each record, a new group commits an offset. Between them, machines boot with wrong clocks,
- * lose power and restart, and the partition moves to other machines. The simulation knows the true
- * time, and judges each deletion by it.
+ * A producer writes records that are on time, a month old, years ahead, or stamped by the clock of
+ * the machines. After each record, a new group commits an offset. Between them, machines boot with
+ * wrong clocks, lose power and restart, and the partition moves to other machines. The simulation
+ * knows the true time, and judges each deletion by it.
  *
  * Two faults are left out, because no node can tell them from time that has passed: a clock that
  * stays ahead beyond the pause, and one that is corrected while the node is off or just before.
@@ -29,9 +29,12 @@ enum {
     WRITES_MAX = 64
 };
 
-const char *const sim_ages_options[] = {"retention_ms=40s", "offsets_retention_ms=40s",
+const char *const sim_ages_options[] = {"retention_ms=40s",
+                                        "offsets_retention_ms=40s",
                                         "retention_check_interval_ms=1000",
-                                        "retention_clock_settle_ms=4s", NULL};
+                                        "retention_clock_settle_ms=4s",
+                                        "message_timestamp_after_max_ms=100000d",
+                                        NULL};
 
 static struct write {
     int64_t offset;
@@ -174,6 +177,10 @@ static void produce(struct sim *sim)
         int64_t behind_us = MAX(-sim->nodes[0].clock_us, 0);
 
         sim->timestamp_lag_ms = (behind_us + (sim_chance(sim, 2) ? 30 * DAY_US : 0)) / 1000;
+        if (sim_chance(sim, 5)) {
+            sim->timestamp_lag_ms = -3650 * DAY_US / 1000;
+        }
+
         write->has_no_time = sti_now_ms(sim->host) - sim->timestamp_lag_ms < STI_TIMESTAMP_MS_MIN;
         write->sent_us = now_us(sim);
         write->offset = sim_topic_fill(sim, SIM_TOPIC, STI_ACKS_QUORUM, 1);

@@ -93,6 +93,12 @@ bool broker_clock_may_be_behind(struct broker *broker);
 /* Return a time that has surely been reached, or -1. During the pause after a long gap, that is the
  * last time of the previous run. */
 int64_t broker_clock_reached(struct broker *broker);
+/* True if a time is more than an hour ahead of the clock. */
+bool broker_clock_is_future(struct broker *broker, int64_t time_ms);
+/* Return the time from which the age of records counts: the later of their newest timestamp and
+ * their arrival, but never a timestamp in the future.
+ * @param arrived_ms  0: not known, but before the start of this node */
+int64_t broker_clock_age_basis(struct broker *broker, int64_t newest_ms, int64_t arrived_ms);
 /* Continue from the clock of the previous run. */
 void broker_clock_restore(struct broker *broker, const Streamit__Internal__Clock *stored);
 /* Pause as after a long gap, because the previous run has not left its time. @locks any */
@@ -108,6 +114,10 @@ void broker_clock_store(struct broker *broker, Streamit__Internal__Clock *out,
 int64_t broker_arrival_ms(struct broker_partition *part, int32_t epoch, int64_t end);
 /* The same without the epoch. It reads a header of the log. */
 int64_t broker_arrival_read_ms(struct broker_log *log, int64_t end);
+/* Return the time from which the age of the records below `end` counts, by the topic's
+ * retention.basis. It reads a header of the log.
+ * @param newest_ms  their newest timestamp */
+int64_t broker_age_basis_ms(struct broker_log *log, int64_t end, int64_t newest_ms);
 /* Mark the end of the log, and drop the marks that no segment needs. @thread strand */
 void broker_arrivals_update(struct broker_partition *part, struct broker_log *log);
 /* Report the bytes that would be deleted if timestamps counted alone. */

@@ -130,6 +130,20 @@ int64_t broker_arrival_read_ms(struct broker_log *log, int64_t end)
     return broker_arrival_ms(log->part, header.leader_epoch, end);
 }
 
+int64_t broker_age_basis_ms(struct broker_log *log, int64_t end, int64_t newest_ms)
+{
+    struct broker_partition *part = log->part;
+
+    pthread_mutex_lock(&part->mu);
+    bool counts = part->config.values.retention_basis == TOPIC_AGE_FROM_ARRIVAL;
+    pthread_mutex_unlock(&part->mu);
+
+    if (!counts) {
+        return newest_ms;
+    }
+    return broker_clock_age_basis(part->broker, newest_ms, broker_arrival_read_ms(log, end));
+}
+
 /* Return the end of the segment of `offset`. The active one ends at `log_end` or later. */
 static int64_t segment_end(struct broker_log *log, int64_t offset, int64_t log_end)
 {

@@ -23,6 +23,7 @@ enum {
      * reading is kept for READING_MS, so a quick series of small steps adds up to a jump. */
     DRIFT_DIVISOR = 100,
     READING_MS = 60000,
+    FUTURE_MS = 3600000,    /* the default of message.timestamp.after.max.ms */
     GAP_MAX_MS = 15 * 60000 /* longer than a reboot, and shorter than an error of the time zone */
 };
 
@@ -234,6 +235,29 @@ int64_t broker_clock_reached(struct broker *broker)
         pthread_mutex_unlock(&clock->mu);
     }
     return now_ms;
+}
+
+bool broker_clock_is_future(struct broker *broker, int64_t time_ms)
+{
+    return time_ms > sti_now_ms(broker->host) + FUTURE_MS;
+}
+
+int64_t broker_clock_age_basis(struct broker *broker, int64_t newest_ms, int64_t arrived_ms)
+{
+    if (!broker_clock_is_future(broker, newest_ms)) {
+        return MAX(newest_ms, arrived_ms);
+    }
+
+    /* If the clock has gone back, the timestamp may be right, and the arrival may come from an
+     * earlier run whose clock was even further behind. Only the time of this run is certain. */
+    bool may_be_right = newest_ms <= broker_clock_floor(broker) + FUTURE_MS;
+    if (arrived_ms != 0 && !may_be_right) {
+        return arrived_ms;
+    }
+
+    uint64_t run_us = sti_now_us(broker->host) - broker->partitions->clock.started_us;
+    int64_t started_ms = broker_clock_stamp(broker) - (int64_t)(run_us / 1000u);
+    return MAX(arrived_ms, started_ms);
 }
 
 void broker_clock_restore(struct broker *broker, const Streamit__Internal__Clock *stored)
