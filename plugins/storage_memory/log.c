@@ -66,10 +66,11 @@ static void copy_batch(uint8_t *out, const struct sti_append_batch *batch)
     }
 }
 
+/* The clock may have been ahead when the chunk began, so a negative age counts too. */
 static bool is_expired(const struct sti_storage_partition *part, const struct memlog_chunk *chunk)
 {
     return part->settings.segment_ms > 0 && chunk->size > 0 &&
-           sti_now_ms(part->store->host) - chunk->first_ms >= part->settings.segment_ms;
+           llabs(sti_now_ms(part->store->host) - chunk->first_ms) >= part->settings.segment_ms;
 }
 
 /* The chunks that an append writes to. Chunk 0 was the active one; the others are new. */

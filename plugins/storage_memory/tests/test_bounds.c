@@ -151,6 +151,36 @@ static void test_empty_after_a_restart(void **unused)
     assert_int_equal(fixture_open(&fx, "t", 0, &part, &state), STI_E_NOT_FOUND);
 }
 
+static uint64_t (*true_clock_us)(void *ctx, int clock_id);
+
+static uint64_t clock_a_year_ahead_us(void *ctx, int clock_id)
+{
+    return true_clock_us(ctx, clock_id) + UINT64_C(365) * 86400 * 1000000;
+}
+
+/* Retention would never reach a segment that keeps getting records. */
+static void test_a_segment_from_a_clock_that_was_ahead_is_closed(void **unused)
+{
+    (void)unused;
+    struct sti_host *host = (struct sti_host *)(uintptr_t)test_host_for(fx.th, "storage_memory");
+    struct sti_storage_partition *part;
+    struct sti_storage_state state = {.struct_size = sizeof state};
+    int64_t end, newest_ms;
+    uint64_t bytes;
+
+    fx.settings.segment_ms = 3600000;
+    assert_int_equal(fixture_open(&fx, "t", STI_STORAGE_CREATE, &part, &state), STI_OK);
+    true_clock_us = host->clock_us;
+    host->clock_us = clock_a_year_ahead_us;
+    assert_int_equal(fixture_append(&fx, part, 0, 1, 100, 1, 1), STI_OK);
+    host->clock_us = true_clock_us;
+
+    assert_int_equal(fixture_append(&fx, part, 1, 1, 100, 1, 1), STI_OK);
+    assert_int_equal(fx.api->segment(part, 0, &end, &bytes, &newest_ms), STI_OK);
+    assert_int_equal(end, 1);
+    assert_int_equal(fx.api->close(part, NULL), STI_OK);
+}
+
 #define CASE(f) cmocka_unit_test_setup_teardown(f, setup, teardown)
 int main(void)
 {
@@ -160,6 +190,7 @@ int main(void)
         CASE(test_room),
         CASE(test_policies_are_refused),
         CASE(test_empty_after_a_restart),
+        CASE(test_a_segment_from_a_clock_that_was_ahead_is_closed),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
