@@ -493,6 +493,7 @@ static int broker_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     quiesce(broker);
     atomic_store(&broker->state, BROKER_STOPPED);
     MODULES_CALL(REVERSE, stop, broker);
+    broker_restore_save(broker);
 
     bool all = broker_topics_close_all(broker, deadline_ms);
     for (int i = MODULES - 1; i >= 0; i--) {
@@ -540,6 +541,8 @@ static int load_and_start(struct broker *broker, struct sti_err *err)
     if (rc != STI_OK) {
         return rc;
     }
+
+    broker_restore_load(broker);
 
     /* The disks must be known before the first partition is opened. */
     broker_disk_start(broker);

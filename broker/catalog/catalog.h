@@ -148,10 +148,11 @@ uint8_t *catalog_encode_delete(const uint8_t id[16], size_t *len);
  * the command applies to all topics. */
 uint8_t *catalog_encode_epoch_bump(const uint8_t *const *ids, uint32_t count, int32_t leader,
                                    size_t *len);
-/* Raise all leader epochs of a topic by `by`. This skips epochs that lost nodes may have used, or
- * that were used after a backup of the metadata.
- * @param id  the topic; NULL for all topics */
-uint8_t *catalog_encode_recovery_bump(const uint8_t *id, int32_t by, size_t *len);
+/* Raise all leader epochs of these topics by `by`. This skips epochs that lost nodes may have used,
+ * or that were used after a backup of the metadata. With `count` 0, the command applies to all
+ * topics, and the next registration distrusts the ISRs, as after `streamit cluster recover`. */
+uint8_t *catalog_encode_recovery_bump(const uint8_t *const *ids, uint32_t count, int32_t by,
+                                      size_t *len);
 /* Allocate `count` producer IDs, starting at `first`. Lower IDs are never allocated afterwards. The
  * verdict is STI_E_PRECONDITION if `first` was already allocated or skipped. */
 uint8_t *catalog_encode_producer_ids(int64_t first, int32_t count, size_t *len);

@@ -255,10 +255,9 @@ uint8_t *catalog_encode_delete(const uint8_t id[16], size_t *len)
     return pack(KIND(DELETE_TOPIC), &deletion, 0, len);
 }
 
-uint8_t *catalog_encode_epoch_bump(const uint8_t *const *ids, uint32_t count, int32_t leader,
-                                   size_t *len)
+static uint8_t *pack_raise(Streamit__Internal__RaiseEpochs raise, const uint8_t *const *ids,
+                           uint32_t count, size_t *len)
 {
-    Streamit__Internal__RaiseEpochs raise = STREAMIT__INTERNAL__RAISE_EPOCHS__INIT;
     ProtobufCBinaryData *topic_ids = xcalloc(count, sizeof *topic_ids);
     for (uint32_t i = 0; i < count; i++) {
         topic_ids[i] = id_bytes(ids[i]);
@@ -266,22 +265,25 @@ uint8_t *catalog_encode_epoch_bump(const uint8_t *const *ids, uint32_t count, in
 
     raise.n_topic_ids = count;
     raise.topic_ids = topic_ids;
-    raise.leader = leader;
     uint8_t *data = pack(KIND(RAISE_EPOCHS), &raise, 0, len);
     free(topic_ids);
     return data;
 }
 
-uint8_t *catalog_encode_recovery_bump(const uint8_t *id, int32_t by, size_t *len)
+uint8_t *catalog_encode_epoch_bump(const uint8_t *const *ids, uint32_t count, int32_t leader,
+                                   size_t *len)
 {
     Streamit__Internal__RaiseEpochs raise = STREAMIT__INTERNAL__RAISE_EPOCHS__INIT;
-    ProtobufCBinaryData topic_id = id_bytes(id);
+    raise.leader = leader;
+    return pack_raise(raise, ids, count, len);
+}
 
-    /* Without an ID, the command is about all topics. */
-    raise.n_topic_ids = id != NULL ? 1 : 0;
-    raise.topic_ids = &topic_id;
+uint8_t *catalog_encode_recovery_bump(const uint8_t *const *ids, uint32_t count, int32_t by,
+                                      size_t *len)
+{
+    Streamit__Internal__RaiseEpochs raise = STREAMIT__INTERNAL__RAISE_EPOCHS__INIT;
     raise.recovered_by = by;
-    return pack(KIND(RAISE_EPOCHS), &raise, 0, len);
+    return pack_raise(raise, ids, count, len);
 }
 
 uint8_t *catalog_encode_isr(const struct catalog_isr *changes, uint32_t count, size_t *len)

@@ -65,6 +65,7 @@ struct broker_membership {
     uint64_t cut_off_us; /* when `cut_off` last changed */
     bool was_open;      /* this node has served anonymous clients, and has not refused them since */
     uint64_t resign_us; /* the earliest time to resign as metadata leader again */
+    uint64_t jump_us;   /* when a restored node stops waiting for the controller; 0: not set */
     bool power_lost;    /* power has failed since the last applied registration */
     uint64_t *known;    /* incarnations under which the node may be registered; owned */
     uint32_t known_count;
@@ -75,6 +76,7 @@ struct broker_membership {
     struct broker_proposal proposal; /* the command in flight, while `proposing` */
     pthread_mutex_t mu;              /* a leaf lock for the fields below */
     bool proposing;
+    uint32_t jumping, jumped;  /* after a restore: topics in flight, and those with new epochs */
     uint32_t outdated;         /* consecutive commands that were refused as outdated */
     uint64_t retry_us;         /* the earliest time for the next command */
     struct sti_err last_error; /* the result of the last command */
@@ -118,6 +120,7 @@ struct broker_member {
     uint64_t registered_us; /* when that incarnation was first seen */
     uint64_t unfenced_us;   /* when the node was last seen unfenced, or the sessions restarted */
     uint64_t up_us;         /* when the connection was established; 0 if it is down */
+    uint64_t connected;     /* the incarnation at its other end, while it is up */
     uint64_t applying_us;   /* when the node last applied a command, or had applied all */
     uint64_t hung_until_us; /* until then the node counts as hanging, even if it works again */
     uint64_t called_us;     /* when the last ping from the node arrived */
@@ -422,6 +425,8 @@ enum sti_freshness broker_metadata_freshness(struct broker *broker, struct sti_e
  *                  itself while it may have been replaced. */
 int32_t broker_guess_leader(struct broker *broker, const struct catalog_partition *partition,
                             bool may_read);
+/* True if this node is connected to the process that is registered as `node`. */
+bool broker_reaches_registered(struct broker *broker, const struct catalog_node *node);
 /* Returns how long this node, as the controller, has known the current process of a node. */
 uint64_t broker_registered_for_us(struct broker *broker, const struct catalog_node *node);
 /* True if this node, as the controller, has not yet seen a node fenced for a whole session. */

@@ -83,6 +83,7 @@ static void on_connection_state(void *ctx, struct sti_peer_connection *connectio
     }
 
     member->up_us = up ? now : 0;
+    member->connected = event->incarnation;
     member->refused = event->state == STI_PEER_GONE;
 
     if (up) { /* ping at once */
@@ -1039,6 +1040,17 @@ int32_t broker_guess_leader(struct broker *broker, const struct catalog_partitio
         return candidates[turn % count];
     }
     return turn % 2 == 0 ? partition->leader : candidates[turn / 2 % count];
+}
+
+bool broker_reaches_registered(struct broker *broker, const struct catalog_node *node)
+{
+    struct broker_controller *c = &broker->cluster->controller;
+
+    pthread_mutex_lock(&c->mu);
+    const struct broker_member *member = broker_member_find(c, node->id);
+    bool reaches = member != NULL && member->up_us != 0 && member->connected == node->incarnation;
+    pthread_mutex_unlock(&c->mu);
+    return reaches;
 }
 
 uint64_t broker_registered_for_us(struct broker *broker, const struct catalog_node *node)

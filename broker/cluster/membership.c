@@ -12,6 +12,10 @@
  * unless that process is fenced. A controller does not detect its own restart. So after
  * repeated refusals, the node proposes to fence its previous process.
  *
+ * If all nodes were restored from copies, the leader epochs since the backup must not be used again
+ * (partition/lifecycle/epoch_bump.c). A restored controller raises them before it registers, and the
+ * other restored nodes register after it. So the restore of one node usually raises none.
+ *
  * Between its registration and its join, the node proposes the commands that levels.c asks for.
  *
  * To stop cleanly, the node proposes to be fenced, so that other nodes lead its partitions. It then
@@ -43,7 +47,7 @@ enum {
     RESIGN_US = 500000,   /* the time allowed for one attempt to resign as metadata leader */
     OUTDATED_MAX = 2,     /* one outdated registration is normal while the metadata catches up */
     KNOWN_MAX = 1000,     /* the most incarnations in the note */
-    EMPTY_MAX = 50000     /* the most topic IDs in a registration; they must fit into a command */
+    IDS_MAX = 50000       /* the most topic IDs that fit into a command */
 };
 
 static const char note_name[] = "registration";
@@ -177,7 +181,7 @@ static uint8_t *registration_encode(struct broker *broker, const struct catalog_
     /* If the list is too long, report a power failure instead. That also tells that these replicas
      * may lack records, because they never sync. If a cluster default has given one
      * flush.policy=commit, its storage refuses to open it, and it is reported as unwritable. */
-    bool listed = empty_count <= EMPTY_MAX;
+    bool listed = empty_count <= IDS_MAX;
     struct catalog_register reg = {.node = &self,
                                    .known = m->known,
                                    .known_count = m->known_count,
@@ -237,6 +241,88 @@ static bool blocks_registration(struct broker *broker, const struct catalog_node
            memcmp(node->disk_id, disk_id, sizeof disk_id) == 0;
 }
 
+static void jump_done(struct broker_proposal *proposal, int status, const struct sti_err *err)
+{
+    struct broker_membership *m = STI_CONTAINER_OF(proposal, struct broker_membership, proposal);
+
+    if (status == STI_OK) {
+        pthread_mutex_lock(&m->mu);
+        uint32_t topics = m->jumping;
+        m->jumped += topics;
+        pthread_mutex_unlock(&m->mu);
+
+        sti_log(proposal->broker->host, STI_LOG_INFO, "epochs_raised",
+                "the data folder is a copy: leader epochs were raised, so that consumers notice if "
+                "records were lost",
+                STI_F_UINT("topics", topics));
+    }
+    command_done(proposal, status, err);
+}
+
+/* Raise the leader epochs of the next topics. Returns false if none is left. */
+static bool propose_jump(struct broker *broker, const struct catalog_image *image, uint64_t now)
+{
+    struct broker_membership *m = &broker->cluster->membership;
+    struct catalog_cursor at = {0};
+    const struct catalog_topic *topic;
+    uint32_t count = 0;
+    size_t len = 0;
+
+    if (!command_begin(m, now)) {
+        return true;
+    }
+
+    const uint8_t **ids = xcalloc(image->topic_count, sizeof *ids);
+    while ((topic = catalog_next(image, &at)) != NULL) {
+        ids[count++] = topic->id;
+    }
+
+    pthread_mutex_lock(&m->mu);
+    uint32_t first = MIN(m->jumped, count);
+    count = m->jumping = MIN(count - first, IDS_MAX);
+    m->proposing = count > 0;
+    pthread_mutex_unlock(&m->mu);
+
+    if (count > 0) {
+        int32_t by = broker_restore_jump(broker, image);
+        uint8_t *command = catalog_encode_recovery_bump(ids + first, count, by, &len);
+        m->proposal.broker = broker;
+        m->proposal.done = jump_done;
+        broker_propose(broker, &m->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
+    }
+
+    free((void *)ids);
+    return count > 0;
+}
+
+/* Take the next step of a restored node before its registration. Returns false if none is left. */
+static bool restore_step(struct broker *broker, const struct catalog_image *image, uint64_t now)
+{
+    struct broker_membership *m = &broker->cluster->membership;
+    uint64_t term;
+    int32_t leader = -1;
+
+    /* A controller has applied all commands, so its image has every topic. */
+    if (sti_metadata_of(&broker->metadata)->is_leader(broker->metadata.self, &term, &leader)) {
+        return propose_jump(broker, image, now);
+    }
+    if (leader < 0) {
+        m->jump_us = 0;
+        return true;
+    }
+
+    const struct catalog_node *controller = catalog_node(image, leader);
+    if (controller != NULL && broker_reaches_registered(broker, controller)) {
+        return false;
+    }
+
+    /* A controller that cannot register must not keep this node out. */
+    if (m->jump_us == 0) {
+        m->jump_us = now + broker_session_us(broker);
+    }
+    return now < m->jump_us || propose_jump(broker, image, now);
+}
+
 static void node_register(struct broker *broker, const struct catalog_image *image, uint64_t now)
 {
     struct broker_membership *m = &broker->cluster->membership;
@@ -244,6 +330,11 @@ static void node_register(struct broker *broker, const struct catalog_image *ima
     struct sti_err err;
     size_t len = 0;
 
+    if (broker_restore_is_pending(broker) && restore_step(broker, image, now)) {
+        return;
+    }
+
+    broker_restore_end(broker);
     if (!command_begin(m, now)) {
         return;
     }
@@ -278,6 +369,7 @@ static void join(struct broker *broker)
         sti_log(broker->host, STI_LOG_WARN, "registration_note_failed", err.msg);
     }
 
+    broker_restore_save(broker);
     broker_record_contact(broker, sti_now_us(broker->host));
     broker_producer_ids_reserve(broker);
     broker->cluster->callbacks->joined(broker);

@@ -138,6 +138,39 @@ static int check_replaced_leader(const struct broker_partition *part,
     return STI_OK;
 }
 
+/* Find out if the reader has read records that this log lacks. Loading the epochs reads the disk, so
+ * the caller does that without the lock.
+ * @return STI_OK; STI_E_UNKNOWN_EPOCH if the reader may come from a later leader */
+static int compare_epochs(struct broker_partition *part, const struct broker_reader *reader,
+                          const struct sti_fetch_row *data, struct broker_range *range,
+                          struct sti_err *err)
+{
+    bool is_later = data->last_epoch > part->role->leader_epoch && data->offset > range->start;
+    if (!is_later) {
+        range->needs_epochs = data->last_epoch >= 0 && !broker_epochs_known(part, data->last_epoch);
+        range->diverges = !range->needs_epochs &&
+                          broker_epochs_diverge(part, data->offset, data->last_epoch,
+                                                &range->diverging_offset, &range->diverging_epoch);
+        return STI_OK;
+    }
+
+    /* A follower leaves the decision to its leader. */
+    range->needs_epochs = false;
+    range->diverges = reader->follows;
+    if (reader->follows) {
+        return STI_OK;
+    }
+    if (!broker_epochs_is_lost(part, data->last_epoch)) {
+        return broker_role_check_leader(part, data->last_epoch, err);
+    }
+
+    range->needs_epochs = !broker_epochs_known(part, -1);
+    range->diverges = !range->needs_epochs &&
+                      broker_epochs_diverge_at_restore(part, data->offset, &range->diverging_offset,
+                                                       &range->diverging_epoch);
+    return STI_OK;
+}
+
 int broker_readable_range(struct broker_partition *part, struct broker_reader *reader,
                           struct sti_fetch_row *data, struct broker_range *range,
                           struct sti_err *err)
@@ -188,12 +221,8 @@ int broker_readable_range(struct broker_partition *part, struct broker_reader *r
         broker_partition_offline_reason(part, err);
         rc = err->code;
     } else if (rc == STI_OK) {
-        /* Loading the epochs reads the disk, so the caller does that without the lock. */
-        range->needs_epochs = data->last_epoch >= 0 && !broker_epochs_known(part, data->last_epoch);
-        range->diverges = !range->needs_epochs &&
-                          broker_epochs_diverge(part, data->offset, data->last_epoch,
-                                                &range->diverging_offset, &range->diverging_epoch);
-        if (!reader->follows) {
+        rc = compare_epochs(part, reader, data, range, err);
+        if (rc == STI_OK && !reader->follows) {
             rc = check_replaced_leader(part, reader, data->offset, range, err);
         }
     }

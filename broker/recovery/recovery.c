@@ -27,6 +27,7 @@ uint64_t broker_recovery_run(void *ctx)
 {
     struct broker *broker = ctx;
     struct round round = {.epochs_bumped = !broker_epoch_bump_retry(broker)};
+    broker_restore_save(broker);
     broker_table_visit(broker, check_partition, &round);
     uint64_t delay_us = (uint64_t)broker->partitions->conf->reopen_min_ms * 1000u;
     return round.again ? sti_now_us(broker->host) + delay_us : BROKER_NEVER;

@@ -164,7 +164,8 @@ static void test_raise(void **state)
     assert_int_equal(m->altered, 2);
     assert_int_equal(catalog_find(m->image, "a")->altered, 1); /* settings stay as they were */
 
-    bytes = catalog_encode_recovery_bump(NULL, CATALOG_RECOVERED_EPOCHS, &len); /* of all leaders */
+    bytes =
+        catalog_encode_recovery_bump(NULL, 0, CATALOG_RECOVERED_EPOCHS, &len); /* of all leaders */
     assert_int_equal(apply(m, bytes, len, &err), STI_OK);
     assert_int_equal(catalog_find(m->image, "a")->partitions[1].leader_epoch,
                      3 + CATALOG_RECOVERED_EPOCHS);

@@ -1179,7 +1179,7 @@ static void test_dropped_nodes_are_known_until_a_recovery(void **state_at)
     assert_int_equal(part(w)->dropped_nodes, catalog_node_bit(3) | catalog_node_bit(4));
 
     size_t len;
-    uint8_t *command = catalog_encode_recovery_bump(NULL, CATALOG_RECOVERED_EPOCHS, &len);
+    uint8_t *command = catalog_encode_recovery_bump(NULL, 0, CATALOG_RECOVERED_EPOCHS, &len);
     assert_int_equal(apply(w, command, len), STI_OK);
     assert_int_equal(part(w)->dropped_nodes, 0);
 }
@@ -1277,7 +1277,7 @@ static void finalize(struct world *w)
 static void recover(struct world *w)
 {
     size_t len;
-    uint8_t *command = catalog_encode_recovery_bump(NULL, CATALOG_RECOVERED_EPOCHS, &len);
+    uint8_t *command = catalog_encode_recovery_bump(NULL, 0, CATALOG_RECOVERED_EPOCHS, &len);
     assert_int_equal(apply(w, command, len), STI_OK);
 }
 

@@ -2,6 +2,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "broker/catalog/catalog.h"
 #include "broker/partition/internal.h"
 #include "fixture.h"
 
@@ -323,6 +324,111 @@ static void test_loss_while_it_runs(void **state)
     assert_int_equal(fix_partition(fix, "t", 0).leader_epoch, 1);
 }
 
+/* ---- restores ------------------------------------------------------------------------------- */
+
+enum { FAR_EPOCH = 90000 }; /* of a node that was restored from the same backup before */
+
+/* Start from a copy of the data folder. The host reports that only once. */
+static void restore(struct fixture *fix)
+{
+    fix_stop(fix);
+    fix->node.last_end = STI_END_COPIED;
+    fix_start(fix);
+    fix->node.last_end = STI_END_ORDERLY;
+}
+
+static int32_t leader_epoch(struct fixture *fix)
+{
+    return fix_partition(fix, "t", 0).leader_epoch;
+}
+
+static void test_a_restore_skips_the_epochs_since_the_backup(void **state)
+{
+    struct fixture *fix = *state;
+
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    fix_produce(fix, "t", 0, 10);
+    restore(fix);
+    fix_produce(fix, "t", 0, 15);
+
+    for (int32_t crashes = 0; crashes < 1000; crashes += 1 + crashes) {
+        diverges(fix, 20, crashes, 10, 0);
+    }
+
+    /* It does so only once. */
+    int32_t epoch = leader_epoch(fix);
+    fix_restart(fix);
+    assert_int_equal(leader_epoch(fix), epoch);
+    crash(fix, -1);
+    assert_int_equal(leader_epoch(fix), epoch + 1);
+}
+
+static void test_a_restore_is_remembered_until_the_epochs_are_raised(void **state)
+{
+    struct fixture *fix = *state;
+    struct sti_err err;
+
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    fix_produce(fix, "t", 0, 10);
+    FAKE_SET(fix->fm, commit_status, STI_E_DISK_FULL);
+    restore(fix);
+    assert_int_equal(fetch(fix, 20, 1).status, STI_E_UNKNOWN_EPOCH);
+
+    assert_int_equal(sti_broker_plugin.life->stop(fix->self, 20000, &err), STI_E_DISK_FULL);
+    sti_broker_plugin.life->destroy(fix->self);
+    FAKE_SET(fix->fm, commit_status, STI_OK);
+    fix->node.last_end = STI_END_UNCLEAN;
+    fix_start(fix);
+
+    fix_produce(fix, "t", 0, 15);
+    diverges(fix, 20, 1, 10, 0);
+}
+
+static void test_a_reader_from_a_later_epoch_continues_at_the_restore(void **state)
+{
+    struct fixture *fix = *state;
+
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    fix_produce(fix, "t", 0, 10);
+    restore(fix);
+    diverges(fix, 20, FAR_EPOCH, 10, 0);
+
+    fix_produce(fix, "t", 0, 5);
+    crash(fix, -1);
+    fix_produce(fix, "t", 0, 10);
+    diverges(fix, 20, FAR_EPOCH, 10, 0);
+
+    /* It has read an even older backup, so no record is certain to be the same. */
+    diverges(fix, 5, FAR_EPOCH, 0, -1);
+}
+
+/* A snapshot of a block device looks like a crash, so nothing says where the logs differ. */
+static void test_a_reader_from_a_later_epoch_skips_nothing_after_a_snapshot(void **state)
+{
+    struct fixture *fix = *state;
+
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    fix_produce(fix, "t", 0, 10);
+    crash(fix, -1);
+    fix_produce(fix, "t", 0, 15);
+    diverges(fix, 20, 2, 0, -1);
+}
+
+static void test_restores_leave_room_below_the_limit_of_tiering(void **state)
+{
+    struct fixture *fix = *state;
+    const int32_t high = (1 << 30) - 1000;
+    size_t len;
+
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    uint8_t *command = catalog_encode_recovery_bump(NULL, 0, high, &len);
+    fake_metadata_append(fix->fm, command, len);
+    free(command);
+
+    restore(fix);
+    assert_int_equal(leader_epoch(fix), high + 1);
+}
+
 /* ---- the search by itself ------------------------------------------------------------------- */
 
 struct log {
@@ -451,6 +557,11 @@ int main(void)
         TEST(a_close_that_fails),
         TEST(loss_while_it_runs),
         TEST(the_copy),
+        TEST(a_restore_skips_the_epochs_since_the_backup),
+        TEST(a_restore_is_remembered_until_the_epochs_are_raised),
+        TEST(a_reader_from_a_later_epoch_continues_at_the_restore),
+        TEST(a_reader_from_a_later_epoch_skips_nothing_after_a_snapshot),
+        TEST(restores_leave_room_below_the_limit_of_tiering),
         cmocka_unit_test(test_the_search),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -847,7 +847,7 @@ static int fsm_recovered(void *ctx, uint64_t index, struct sti_err *err)
 {
     size_t len;
     int verdict;
-    uint8_t *command = catalog_encode_recovery_bump(NULL, CATALOG_RECOVERED_EPOCHS, &len);
+    uint8_t *command = catalog_encode_recovery_bump(NULL, 0, CATALOG_RECOVERED_EPOCHS, &len);
     int rc = command == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory for a command")
                              : fsm_apply(ctx, index, command, len, &verdict, err);
 

@@ -270,9 +270,12 @@ class Recover(cluster.ClusterCase):
             node.back_up()
         nodes.start().wait_in_sync("t")
         self.produce(nodes, "b")
+        used = max(row["leader_epoch"] for row in nodes.partitions("t"))
         self.restore(nodes, 1, 2, 3)
         nodes.start().wait_in_sync("t")
         self.assertEqual(self.consume(nodes, "t"), list("aaa"))
+        lowest = min(row["leader_epoch"] for row in nodes.partitions("t"))
+        self.assertGreater(lowest, used + 1000, "a reader of the lost records would skip new ones")
 
     def test_backups_of_different_times(self):
         """The newest records are kept, also if the cluster continues with the oldest backup."""

@@ -12,6 +12,11 @@
  *
  * If the command fails, the partitions serve reads but no appends, and recovery/ retries it. The
  * command may use the space that the metadata log reserves for a full disk.
+ *
+ * A restored copy does not know which epochs the node has used since the backup, nor those of an
+ * earlier restore. So its epochs jump by a large random amount. The host reports a copy only once,
+ * and the note "restored" is not empty until the jump is done. cluster/membership.c decides about
+ * the jump of a cluster.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -21,6 +26,92 @@
 
 /* Topics in one command; with more, all epochs are raised. */
 enum { IDS_MAX = 10000 };
+
+enum {
+    /* Several jumps stay below CATALOG_RECOVERED_EPOCHS, so that an older backup of the metadata
+     * still fits the logs. */
+    JUMP_SPREAD = 10000,
+    JUMPING_EPOCH_MAX = 1 << 29 /* half of what tiering can store */
+};
+
+static const char note_name[] = "restored";
+
+/* ---- restores -------------------------------------------------------------------------------- */
+
+static void note_write(struct broker *broker, const char *text)
+{
+    struct sti_err err;
+
+    int rc = sti_metadata_of(&broker->metadata)
+                 ->note_put(broker->metadata.self, note_name, text, strlen(text), &err);
+    if (rc != STI_OK) {
+        sti_log(broker->host, STI_LOG_WARN, "restore_not_noted", err.msg,
+                STI_F_STR("code", sti_status_name(rc)));
+    }
+}
+
+void broker_restore_load(struct broker *broker)
+{
+    struct broker_epoch_bump *bump = &broker->partitions->epoch_bump;
+    bool restored = broker->host->node->last_end == STI_END_COPIED;
+
+    if (restored) {
+        note_write(broker, "1");
+    } else {
+        struct sti_err err;
+        void *data = NULL;
+        size_t len = 0;
+
+        /* A jump that was not needed does no harm. */
+        int rc = sti_metadata_of(&broker->metadata)
+                     ->note_get(broker->metadata.self, note_name, &data, &len, &err);
+        restored = rc == STI_OK ? len > 0 : rc != STI_E_NOT_FOUND;
+        free(data);
+    }
+
+    atomic_store(&bump->restored, restored);
+    atomic_store(&bump->noted, restored);
+}
+
+bool broker_restore_is_pending(const struct broker *broker)
+{
+    return atomic_load(&broker->partitions->epoch_bump.restored);
+}
+
+int32_t broker_restore_jump(const struct broker *broker, const struct catalog_image *image)
+{
+    struct catalog_cursor at = {0};
+    const struct catalog_topic *topic;
+    uint32_t random;
+
+    /* On a file system without lasting inode numbers, every start looks like a restore. */
+    while ((topic = catalog_next(image, &at)) != NULL) {
+        for (int32_t i = 0; i < topic->partition_count; i++) {
+            if (topic->partitions[i].leader_epoch > JUMPING_EPOCH_MAX) {
+                return 1;
+            }
+        }
+    }
+
+    broker->host->random(broker->host->ctx, &random, sizeof random);
+    return BROKER_RESTORE_JUMP_MIN + (int32_t)(random % JUMP_SPREAD);
+}
+
+void broker_restore_end(struct broker *broker)
+{
+    atomic_store(&broker->partitions->epoch_bump.restored, false);
+}
+
+void broker_restore_save(struct broker *broker)
+{
+    struct broker_epoch_bump *bump = &broker->partitions->epoch_bump;
+
+    if (!atomic_load(&bump->restored) && atomic_exchange(&bump->noted, false)) {
+        note_write(broker, "");
+    }
+}
+
+/* ---- the start of a standalone node ---------------------------------------------------------- */
 
 /* True if the storage instance exists and is not durable. */
 static bool instance_is_volatile(const struct broker *broker, const char *name)
@@ -95,11 +186,17 @@ static void start_done(struct broker_proposal *proposal, int status, const struc
                 STI_F_UINT("topics", topics), STI_F_STR("code", sti_status_name(status)));
     }
 
+    /* This thread must not write the note, so recovery/ does. */
+    bool ends_restore = status == STI_OK && broker_restore_is_pending(broker);
+    if (ends_restore) {
+        broker_restore_end(broker);
+    }
+
     /* Partitions are opened even after a failure, because they can still serve reads. */
     if (first) {
         broker_open_queue_resume(broker);
     }
-    if (status != STI_OK) {
+    if (status != STI_OK || ends_restore) {
         broker->partitions->callbacks->schedule_recovery(broker);
     }
 }
@@ -120,7 +217,9 @@ static uint8_t *start_command(struct broker *broker, uint32_t *topics, size_t *l
     /* Raise all epochs after an unclean shutdown, or if the list is too long for a command. */
     bool all = ids == NULL || count > IDS_MAX;
     *topics = all ? image->topic_count : count;
-    if (*topics > 0) {
+    if (*topics > 0 && broker_restore_is_pending(broker)) {
+        command = catalog_encode_recovery_bump(NULL, 0, broker_restore_jump(broker, image), len);
+    } else if (*topics > 0) {
         command = catalog_encode_epoch_bump(ids, all ? 0 : count, broker->host->node->node_id, len);
     }
 
@@ -155,11 +254,14 @@ static bool start_propose(struct broker *broker)
 
 void broker_epoch_bump_start(struct broker *broker)
 {
-    broker->partitions->epoch_bump.all = broker->host->node->last_end != STI_END_ORDERLY;
+    broker->partitions->epoch_bump.all =
+        broker->host->node->last_end != STI_END_ORDERLY || broker_restore_is_pending(broker);
 
     /* Pause first: start_done resumes the queue, and may run before start_propose returns. */
     broker_open_queue_pause(broker);
     if (!start_propose(broker)) {
+        broker_restore_end(broker);
+        broker_restore_save(broker);
         broker_open_queue_resume(broker);
     }
 }

@@ -39,8 +39,10 @@ struct broker_open_queue {
 /* The bump of leader epochs at startup: epoch_bump.c. */
 struct broker_epoch_bump {
     struct broker_proposal proposal;
-    bool all;           /* the bump is for all topics, not only for volatile ones */
-    pthread_mutex_t mu; /* a leaf; protects the fields below */
+    bool all;              /* the bump is for all topics, not only for volatile ones */
+    _Atomic bool restored; /* the data folder is a copy, and the epochs may still need their jump */
+    _Atomic bool noted;    /* the note may say so */
+    pthread_mutex_t mu;    /* a leaf; protects the fields below */
     bool running, tried;
     uint32_t topics;
     struct sti_err err; /* the result of the last attempt */
@@ -210,6 +212,16 @@ const uint8_t **broker_volatile_topics(struct broker *broker, const struct catal
                                        uint32_t *count);
 /* Retry the startup epoch bump if it has failed. Returns true if it had failed. */
 bool broker_epoch_bump_retry(struct broker *broker);
+/* Find out at the start if the data folder is a copy, and remember that for later starts. Blocks. */
+void broker_restore_load(struct broker *broker);
+/* True if the folder is a copy, and broker_restore_end has not been called. */
+bool broker_restore_is_pending(const struct broker *broker);
+/* Draw the amount by which a restore raises the leader epochs. */
+int32_t broker_restore_jump(const struct broker *broker, const struct catalog_image *image);
+/* No epoch since the copy can be used again. */
+void broker_restore_end(struct broker *broker);
+/* Store that, if it is so and is not stored yet. Blocks. */
+void broker_restore_save(struct broker *broker);
 
 /* ---- open.c ---------------------------------------------------------------------------------- */
 

@@ -847,7 +847,8 @@ static void bump_begin(struct broker_reopen *attempt)
         command = broker_failure_encode(part, part->role->partition_epoch, CATALOG_MAY_LACK_RECORDS,
                                         &len);
     } else {
-        command = catalog_encode_recovery_bump(part->topic_id, by, &len);
+        const uint8_t *id = part->topic_id;
+        command = catalog_encode_recovery_bump(&id, 1, by, &len);
     }
 
     attempt->proposal.done = bump_done;

@@ -1,7 +1,8 @@
 /* epochs.c -- finds where the leader epochs of a log start and end.
  *
  * A consumer or follower sends the epoch of the last batch that it has read. If that epoch ends in
- * this log before the reader's offset, the logs diverge: offsets of lost records were reused.
+ * this log before the reader's offset, the logs diverge: offsets of lost records were reused. They
+ * also diverge if the reader's epoch is above that of the leader, which was restored from a copy.
  *
  * Each batch contains its epoch, and epochs never decrease. So a binary search finds the start of
  * an epoch by reading about 30 headers. The table is cached until the next epoch starts. Most
@@ -22,6 +23,7 @@
 enum {
     EPOCHS_LINE_MAX = 32, /* the longest line of the checkpoint file */
     HEADER_FOUND = 1,     /* stops storage's `headers`, which then returns it */
+    TURN_US = 10000000,   /* for the readers of a lost epoch to retry, once it is confirmed */
     TRIES = 10            /* searches, if the log changes during each */
 };
 
@@ -93,6 +95,68 @@ bool broker_epochs_diverge(const struct broker_partition *part, int64_t offset, 
     }
 
     *end = broker_epochs_end(part, last_epoch, epoch);
+    return *end < offset;
+}
+
+bool broker_epochs_is_lost(struct broker_partition *part, int32_t later_epoch)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    struct broker_epoch_cache *epochs = &part->epochs;
+    const struct broker *broker = part->broker;
+
+    /* This node may be about to raise its own epoch. */
+    if (part->next_role != NULL || part->state != BROKER_PART_ONLINE) {
+        return false;
+    }
+    if (!broker->clustered || part->role->replica_count == 1) {
+        return true;
+    }
+
+    uint64_t now_us = sti_now_us(broker->host);
+    if (broker_is_cut_off(broker, now_us)) {
+        return false;
+    }
+
+    /* Contact does not prove that no other node leads: this one may just not have heard of it. But
+     * it has heard by the time that this contact has run out and was renewed. */
+    bool is_watching = epochs->contact_us != 0 && epochs->own_epoch == part->role->leader_epoch;
+    bool has_waited = is_watching && now_us > epochs->contact_us;
+    if (is_watching && epochs->later_epoch == later_epoch) {
+        return has_waited;
+    }
+
+    /* Readers of different epochs take turns. */
+    if (!is_watching || now_us > epochs->contact_us + TURN_US) {
+        epochs->later_epoch = later_epoch;
+        epochs->own_epoch = part->role->leader_epoch;
+        epochs->contact_us = atomic_load(&broker->contact_until_us);
+    }
+    return false;
+}
+
+bool broker_epochs_diverge_at_restore(const struct broker_partition *part, int64_t offset,
+                                      int64_t *end, int32_t *epoch)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    const struct broker_epochs *epochs = part->epochs.table;
+    int64_t log_start = broker_log_start(part);
+
+    /* Go back from the current epoch, which may have no records yet. */
+    struct sti_epoch_entry next = {.epoch = part->role->leader_epoch,
+                                   .start_offset = broker_log_end(part)};
+    for (uint32_t i = epochs == NULL ? 0 : epochs->count; i > 0; i--) {
+        const struct sti_epoch_entry *entry = &epochs->entries[i - 1];
+        bool jumps = (int64_t)next.epoch - entry->epoch >= BROKER_RESTORE_JUMP_MIN;
+        if (jumps && log_start < next.start_offset && next.start_offset <= offset) {
+            *end = next.start_offset;
+            *epoch = entry->epoch;
+            return *end < offset;
+        }
+        next = *entry;
+    }
+
+    *end = log_start;
+    *epoch = -1;
     return *end < offset;
 }
 

@@ -148,11 +148,18 @@ struct broker_locations {
     uint64_t version, saved; /* counts the changes; the last one that is durable */
 };
 
+/* After a restore, the leader epochs rise by at least this: see lifecycle/epoch_bump.c. */
+enum { BROKER_RESTORE_JUMP_MIN = 5000 };
+
 /* part->epochs. @locks part->mu */
 struct broker_epoch_cache {
     struct broker_epochs *table; /* the start offset of each epoch; NULL if it is not loaded */
     bool unsaved;                /* the checkpoint file is out of date */
     bool loading, load_failed;   /* for broker_epochs_newest */
+    /* A reader has named `later_epoch` while this node led in `own_epoch`, and had contact to the
+     * controller until `contact_us`: see broker_epochs_is_lost. */
+    int32_t later_epoch, own_epoch;
+    uint64_t contact_us;
 };
 
 /* part->compaction. @locks part->mu */
@@ -325,6 +332,14 @@ int broker_epochs_load(struct broker_partition *part, struct broker_log *log, st
  * @locks part->mu held, and broker_epochs_known is true */
 bool broker_epochs_diverge(const struct broker_partition *part, int64_t offset, int32_t last_epoch,
                            int64_t *end, int32_t *epoch);
+/* True if a reader's epoch, which is above this leader's own, was lost in a restore. False while it
+ * may be that of a later leader. @locks part->mu held */
+bool broker_epochs_is_lost(struct broker_partition *part, int32_t later_epoch);
+/* Like broker_epochs_diverge, for a reader of a lost epoch. The logs differ from the last restore
+ * on, or from the log start if this log shows none.
+ * @locks part->mu held, and broker_epochs_known is true for the epoch -1 */
+bool broker_epochs_diverge_at_restore(const struct broker_partition *part, int64_t offset,
+                                      int64_t *end, int32_t *epoch);
 /* Find the end of an epoch for a consumer: see STI_OFFSET_EPOCH_END. Blocks on the disk; the caller
  * keeps `log` open. @return as broker_epochs_load @locks none */
 int broker_epochs_find_end(struct broker_partition *part, struct broker_log *log, int32_t epoch,
