@@ -349,6 +349,11 @@ bool catalog_syncs_commits(const struct catalog_topic *topic);
 /* True if every node that takes partitions has registered `commit` as its default flush.policy.
  * Before CATALOG_LEVEL_DEFAULT_SYNCS, this can be false on one node and true on another. */
 bool catalog_nodes_sync(const struct catalog_image *image);
+/* True if elections may rely on the default flush.policy of the nodes. */
+bool catalog_default_syncs(const struct catalog_image *image);
+/* True if every in-sync replica of the topic syncs a record before it is acknowledged.
+ * @param default_syncs  the result of catalog_default_syncs */
+bool catalog_replicas_sync(const struct catalog_topic *topic, bool default_syncs);
 /* The first node that keeps catalog_nodes_sync false, or -1. */
 int32_t catalog_node_without_syncs(const struct catalog_image *image);
 /* True if the topic has unclean.leader.election.enable. */

@@ -77,11 +77,6 @@ struct catalog_rules catalog_rules_of(const struct catalog_topic *topic,
 /* Like catalog_rules_of(topic, p).min_insync, but searches only one setting. */
 uint32_t catalog_min_insync_of(const struct catalog_topic *topic,
                                const struct catalog_partition *p);
-/* True if elections may rely on the default flush.policy of the nodes. */
-bool catalog_default_syncs(const struct catalog_image *image);
-/* True if every in-sync replica of the topic syncs a record before it is acknowledged.
- * @param default_syncs  the result of catalog_default_syncs */
-bool catalog_replicas_sync(const struct catalog_topic *topic, bool default_syncs);
 /* Mark the replicas of topics with the default flush.policy as `unsynced`, if the command that has
  * made `next` from `image` lets elections rely on that default. */
 void catalog_begin_default_syncs(const struct catalog_image *image, struct catalog_image *next);

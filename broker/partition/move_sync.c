@@ -6,7 +6,8 @@
  * only in the partition epoch in which its sync began.
  *
  * The same report ends the mark `unsynced` of a replica whose topic has begun to sync its records.
- * With that mark, a power failure of all nodes would count as a loss, and abort transactions.
+ * With that mark, a power failure of all nodes would count as a loss, and abort transactions. So
+ * commits wait for its end (transactions/state_machine.c).
  *
  * The watchdog does not time these syncs. A first sync may be long, and delays only the move.
  */
@@ -182,10 +183,11 @@ void broker_move_sync_if_marked(struct broker_partition *part)
         return;
     }
 
-    /* A replica that may move to memory would stop syncing. New settings and a move call again. */
+    /* A replica that may move to memory would stop syncing. New settings and a move call again. A
+     * move to another disk may take hours, and the mark must not wait for it. */
     pthread_mutex_lock(&part->mu);
-    bool stays =
-        broker_is_durable(&part->storage) && !broker_must_move(part) && !part->config.posted;
+    bool stays = broker_is_durable(&part->storage) && !part->config.posted &&
+                 !broker_storage_is_volatile(part->broker, part->config.values.storage);
     bool begins = stays && !part->move_sync.ends_mark;
     if (begins) {
         part->move_sync.ends_mark = part->move_sync.due = true;

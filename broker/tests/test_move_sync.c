@@ -277,9 +277,28 @@ static void test_a_leader_that_waits_for_no_sync_keeps_its_mark(void **state)
     assert_keeps_its_mark(*state, "flush.policy", "onroll");
 }
 
-static void test_a_replica_that_must_move_keeps_its_mark(void **state)
+static void test_a_replica_that_must_move_to_memory_keeps_its_mark(void **state)
 {
-    assert_keeps_its_mark(*state, "storage", "storage_memory");
+    struct fixture *fix = *state;
+    struct fake_storage *memory = fake_storage_new();
+
+    memory->vtable.iface.caps &= ~(uint64_t)STI_STORAGE_DURABLE;
+    virtual_node_provide(vnode, "storage_memory", &memory->vtable.iface, memory);
+    assert_keeps_its_mark(fix, "storage", "storage_memory");
+    fix_stop(fix);
+    fake_storage_free(memory);
+}
+
+/* Commits wait for the end of the mark, so it must not wait for such a move. */
+static void test_a_replica_that_cannot_move_to_another_disk_ends_its_mark(void **state)
+{
+    struct fixture *fix = *state;
+
+    begin_marked(fix);
+    set(fix, "storage", "disk2");
+    upgrade(fix);
+    end_sync(STI_OK);
+    assert_int_equal(unsynced(fix), 0);
 }
 
 static void test_a_follower_syncs_only_after_the_report_of_its_leader(void **state)
@@ -334,7 +353,8 @@ int main(void)
         TEST(a_topic_in_memory_moves_without_a_sync),
         TEST(a_leader_ends_its_mark_after_a_sync_and_not_before_the_level),
         TEST(a_leader_that_waits_for_no_sync_keeps_its_mark),
-        TEST(a_replica_that_must_move_keeps_its_mark),
+        TEST(a_replica_that_must_move_to_memory_keeps_its_mark),
+        TEST(a_replica_that_cannot_move_to_another_disk_ends_its_mark),
         TEST(a_follower_syncs_only_after_the_report_of_its_leader),
         TEST(a_replica_in_memory_keeps_its_mark),
     };

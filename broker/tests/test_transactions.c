@@ -610,6 +610,116 @@ static void test_a_loss_counts_after_a_reassignment_to_one_replica(void **state)
     assert_int_equal(end(fix, &p, true), STI_E_MUST_ABORT);
 }
 
+/* Continue as a cluster of one node, with flush.policy=onroll for "t". */
+static struct producer start_in_cluster(struct fixture *fix, uint32_t flags)
+{
+    fix_stop(fix);
+    virtual_node_provide(vnode, "peer", &fix->fp->vtable.iface, fix->fp);
+    cl_start_alone(fix);
+    assert_int_equal(fix_create(fix, "t", 2, "flush.policy", "onroll"), STI_OK);
+    virtual_host_run(vh, TICK_US);
+    return start(fix, "a", flags);
+}
+
+static void set_policy(struct fixture *fix, const char *topic, const char *policy)
+{
+    const struct catalog_image *image = catalog_get(((struct broker *)fix->self)->catalog);
+    const struct catalog_setting setting = {.key = "flush.policy", .value = policy};
+    const struct catalog_alter alter = {
+        .id = catalog_find(image, topic)->id, .settings = &setting, .setting_count = 1};
+    size_t len = 0;
+
+    /* A client could change an internal topic only through the cluster's defaults. */
+    apply_command(fix, catalog_encode_alter(&alter, &len), &len);
+    catalog_unref(image);
+}
+
+/* The sync that ends the mark `unsynced` fails in these tests, until they set `storage_sync`. */
+static int (*storage_sync)(struct sti_storage_partition *store, struct sti_storage_sync *op);
+
+static int sync_or_fail(struct sti_storage_partition *store, struct sti_storage_sync *op)
+{
+    return storage_sync != NULL ? storage_sync(store, op) : STI_E_DISK_FULL;
+}
+
+/* Until the replicas have reported a sync, a power failure would count as a loss. */
+static void assert_commit_waits_for(struct fixture *fix, const char *topic)
+{
+    fix->conf.partitions.reopen_min_ms = 100;
+    struct producer p = start_in_cluster(fix, 0);
+    struct producer aborted = start(fix, "b", 0);
+    const struct sti_storage plain = fix->fs->vtable;
+
+    SEND(&p, 0);
+    SEND(&aborted, 1);
+    set_policy(fix, topic, "onroll");
+    storage_sync = NULL;
+    fix->fs->vtable.sync = sync_or_fail;
+    set_policy(fix, topic, "commit");
+
+    assert_int_equal(end(fix, &p, true), STI_E_CONCURRENT_TRANSACTIONS);
+    assert_non_null(strstr(p.err.msg, topic));
+    assert_int_equal(call(fix, &p, STI_TRANSACTION_DESCRIBE, 0), STI_OK);
+    assert_int_equal(p.state, STI_TRANSACTION_OPEN);
+    assert_int_equal(end(fix, &aborted, false), STI_OK);
+
+    storage_sync = plain.sync;
+    virtual_host_run(vh, TICK_US);
+    assert_int_equal(end(fix, &p, true), STI_OK);
+}
+
+static void test_a_commit_waits_for_a_topic_that_begins_to_sync(void **state)
+{
+    assert_commit_waits_for(*state, "t");
+}
+
+static void test_a_commit_waits_for_a_coordinator_that_begins_to_sync(void **state)
+{
+    assert_commit_waits_for(*state, CATALOG_TRANSACTIONS_TOPIC);
+}
+
+static void test_a_mark_that_cannot_end_stops_no_commit(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start_in_cluster(fix, 0);
+    const struct sti_storage plain = fix->fs->vtable;
+    uint8_t id[16];
+
+    SEND(&p, 0);
+    storage_sync = NULL;
+    fix->fs->vtable.sync = sync_or_fail;
+    set_policy(fix, "t", "commit");
+    set_policy(fix, "t", "onroll");
+    storage_sync = plain.sync;
+
+    assert_int_equal(cl_agreed(fix, id).unsynced, 1);
+    assert_int_equal(end(fix, &p, true), STI_OK);
+}
+
+/* The replica that is away keeps its mark, and may join the ISR before the marker is written. */
+static void test_a_commit_is_acknowledged_after_its_markers_while_a_replica_is_marked(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start_in_cluster(fix, 0);
+    uint8_t id[16];
+
+    cl_join(fix, SECOND);
+    cl_move(fix, cl_self_second, 2);
+    set_policy(fix, "t", "commit");
+    assert_int_equal(cl_agreed(fix, id).unsynced, 2);
+
+    SEND(&p, 0);
+    struct broker_partition *part = partition_of(fix, 0);
+    atomic_store(&part->min_insync, 2); /* the marker fails */
+    assert_int_equal(end(fix, &p, true), STI_E_CONCURRENT_TRANSACTIONS);
+    assert_true((p.err.traits & STI_TRAIT_INDEFINITE) != 0);
+    assert_int_equal(end(fix, &p, true), STI_E_CONCURRENT_TRANSACTIONS);
+
+    atomic_store(&part->min_insync, 1);
+    broker_partition_unref(part);
+    assert_int_equal(end(fix, &p, true), STI_OK);
+}
+
 static void test_old_ids_stay_and_keep_room_for_their_transactions(void **state)
 {
     struct fixture *fix = *state;
@@ -757,6 +867,10 @@ int main(void)
         TEST(test_a_sequence_of_an_ended_transaction_is_no_retry),
         TEST(test_a_timeout_continues_after_a_load),
         TEST(test_a_loss_counts_after_a_reassignment_to_one_replica),
+        TEST(test_a_commit_waits_for_a_topic_that_begins_to_sync),
+        TEST(test_a_commit_waits_for_a_coordinator_that_begins_to_sync),
+        TEST(test_a_mark_that_cannot_end_stops_no_commit),
+        TEST(test_a_commit_is_acknowledged_after_its_markers_while_a_replica_is_marked),
         TEST(test_old_ids_stay_and_keep_room_for_their_transactions),
         TEST(test_a_failed_sync_fails_the_batch_at_once),
         TEST(test_a_failed_load_is_retried),

@@ -6,6 +6,7 @@
 #include "cluster_fixture.h"
 
 struct virtual_host *vh;
+struct virtual_node *vnode;
 
 struct fixture *virtual_cluster_new(void)
 {
@@ -14,7 +15,7 @@ struct fixture *virtual_cluster_new(void)
         .node_id = SELF, .last_end = STI_END_ORDERLY, .data_dir = "/nonexistent", .disk_id = id};
 
     vh = virtual_host_new(1);
-    struct virtual_node *node = virtual_node_new(vh, &facts, id);
+    struct virtual_node *node = vnode = virtual_node_new(vh, &facts, id);
     struct fixture *fix = fix_new_on(virtual_node_host(node, "broker"));
 
     virtual_node_provide(node, "storage_mmap", &fix->fs->vtable.iface, fix->fs);

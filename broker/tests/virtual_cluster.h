@@ -9,6 +9,7 @@
 #include "virtual_host.h"
 
 extern struct virtual_host *vh;
+extern struct virtual_node *vnode;
 
 /* Create the fixture without starting it, so that the test can change the fakes. */
 struct fixture *virtual_cluster_new(void);

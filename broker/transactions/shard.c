@@ -44,6 +44,7 @@ static uint64_t fail_old(struct txn_shard *shard, struct list *requests, uint64_
     LIST_FOR_EACH_SAFE (request, requests, struct txn_request, node) {
         if (request->arrived_us + wait_us <= sti_now_us(shard->broker->host)) {
             request->err = *err;
+            request->err.traits |= request->applied ? STI_TRAIT_INDEFINITE : 0;
             respond(request);
         } else {
             due = MIN(due, request->arrived_us + wait_us);

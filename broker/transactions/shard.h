@@ -114,7 +114,7 @@ struct txn_request {
     struct txn_listing listing;
     size_t marker_bytes;    /* result: what the partitions that it has added will cost */
     struct list_node by_id; /* in `awaiting_write` of an id, while in shard->waiting */
-    bool applied;           /* an INIT has raised the epoch, and waits for the markers */
+    bool applied;           /* an INIT or a commit has taken effect, and waits for markers */
     int32_t leader;         /* result: the hint of a refusal, or -1 */
     struct sti_err err;     /* result */
     void (*done)(struct txn_request *request); /* any thread */

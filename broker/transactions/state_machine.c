@@ -305,6 +305,91 @@ static bool has_loss(struct txn_shard *shard, const struct txn *txn)
     return loss;
 }
 
+/* What a power failure would do to a transaction, soon after a topic has begun to sync.
+ *
+ * It counts as a loss if the replicas have the mark `unsynced` (catalog/elections.c). The leader then
+ * aborts its part of every transaction that has no marker, while other partitions commit theirs. */
+enum exposure {
+    SAFE,
+    /* Only replicas outside the ISR are marked. Their nodes may be down for long, but one may also
+     * join at any moment. */
+    EXPOSED_UNTIL_MARKERS,
+    EXPOSED /* this ends by itself: with a sync, or with the move out of memory */
+};
+
+/* True if the replica of this node is in memory. */
+static bool is_in_memory(struct broker *broker, const struct catalog_topic *topic, int32_t index)
+{
+    struct broker_partition *part;
+    if (broker_lookup(broker, topic->name, topic->id, index, &part, NULL) != STI_OK) {
+        return false;
+    }
+
+    const struct sti_binding storage = broker_partition_snapshot(part).storage;
+    broker_partition_unref(part);
+    return storage.vtable != NULL && !broker_is_durable(&storage);
+}
+
+static enum exposure partition_exposure(struct broker *broker, const struct catalog_image *image,
+                                        const struct catalog_topic *topic, int32_t index)
+{
+    const struct catalog_partition *p = &topic->partitions[index];
+    struct topic_config values;
+
+    /* Where marks never end, waiting for that would stop all commits. */
+    bool is_marked = p->unsynced != 0 && broker->clustered &&
+                     catalog_level_finalized(image, CATALOG_LEVEL_DEFAULT_SYNCS) &&
+                     catalog_replicas_sync(topic, catalog_default_syncs(image));
+    bool in_memory = p->replica_count == 1 && is_in_memory(broker, topic, index);
+    if (!is_marked && !in_memory) {
+        return SAFE;
+    }
+
+    /* A topic that stays in memory promises nothing. */
+    topic_config_of(broker->defaults, topic, &values);
+    if (broker_storage_is_volatile(broker, values.storage)) {
+        return SAFE;
+    }
+
+    /* If this node lacks the storage, it cannot tell whether the marks will end. */
+    bool marks_end = broker_disk_find(broker, values.storage) != NULL;
+    return in_memory || (marks_end && (p->unsynced & p->isr) != 0) ? EXPOSED
+                                                                   : EXPOSED_UNTIL_MARKERS;
+}
+
+/* Return the worst exposure among the partitions of a transaction, and that of its coordinator.
+ * @param err  names the partition if the result is EXPOSED; may be NULL */
+static enum exposure exposure_of(const struct txn_shard *shard, const struct txn *txn,
+                                 struct sti_err *err)
+{
+    const struct catalog_image *image = catalog_get(shard->broker->catalog);
+    const struct broker_partition *own = shard->base.part;
+    enum exposure worst = SAFE;
+
+    for (uint32_t i = 0; i <= txn->partition_count && worst != EXPOSED; i++) {
+        bool is_own = i == txn->partition_count;
+        const uint8_t *id = is_own ? own->topic_id : txn->partitions[i].participant.topic_id;
+        int32_t index = is_own ? own->index : txn->partitions[i].participant.partition;
+
+        const struct catalog_topic *topic = catalog_find_id(image, id);
+        if (topic == NULL || index >= topic->partition_count) {
+            continue;
+        }
+
+        enum exposure exposure = partition_exposure(shard->broker, image, topic, index);
+        worst = MAX(worst, exposure);
+        if (exposure == EXPOSED) {
+            sti_err_set(err, STI_E_CONCURRENT_TRANSACTIONS,
+                        "the commit waits until %.80s-%d has synced its records after a change of "
+                        "flush.policy or storage; try again",
+                        topic->name, index);
+        }
+    }
+
+    catalog_unref(image);
+    return worst;
+}
+
 /* ---- calls of producers ---------------------------------------------------------------------- */
 
 static struct txn_producer producer_of(const struct sti_transaction_call *call)
@@ -423,6 +508,10 @@ static int end_without_transaction(struct txn_request *request, const struct txn
 static int end_now(struct txn_shard *shard, struct txn_request *request, struct txn *txn)
 {
     bool commit = request->call->commit && !has_loss(shard, txn);
+    if (commit && exposure_of(shard, txn, &request->err) == EXPOSED) {
+        return STI_E_CONCURRENT_TRANSACTIONS;
+    }
+
     enum sti_outcome outcome = commit ? STI_OUTCOME_COMMIT : STI_OUTCOME_ABORT;
 
     if (commit != request->call->commit) {
@@ -463,6 +552,21 @@ static int end(struct txn_shard *shard, struct txn_request *request, struct txn 
     }
 
     return end_now(shard, request, txn);
+}
+
+/* An END, whose response waits for the markers if a power failure could still tear the commit. It
+ * then runs again, as a retry. */
+static int end_safely(struct txn_shard *shard, struct txn_request *request, struct txn *txn)
+{
+    int rc = end(shard, request, txn);
+    bool is_committing =
+        rc == STI_OK && request->call->commit && txn->state == STI_TRANSACTION_COMMITTING;
+    if (!is_committing || exposure_of(shard, txn, NULL) == SAFE) {
+        return rc;
+    }
+
+    request->applied = true;
+    return block(&txn->blocked, request);
 }
 
 /* ---- operators ------------------------------------------------------------------------------- */
@@ -612,7 +716,7 @@ static int apply_call(struct txn_shard *shard, struct txn_request *request, stru
     case STI_TRANSACTION_INIT:
         return init(shard, request, subject);
     case STI_TRANSACTION_END:
-        return end(shard, request, txn);
+        return end_safely(shard, request, txn);
     case STI_TRANSACTION_ADD:
     case STI_TRANSACTION_ADD_GROUP:
         if (!is_current(txn, producer_of(call))) {

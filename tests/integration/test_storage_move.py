@@ -243,6 +243,20 @@ class Moves(StorageMoveCase):
         self.assertEqual(self.client.produce("t", 0, [b"first"]).base_offset, 0)
         self.assertGreater(self.row()["leader_epoch"], epoch, "consumers notice the loss")
 
+    def test_a_commit_waits_for_the_end_of_a_move_out_of_memory(self):
+        self.start()
+        self.create("storage=storage_memory")
+        self.fill()
+        self.begin_slowly(self.server, "disk2")
+        wire = self.enterContext(kafka_wire.Connection(self.server.kafka))
+        producer = kafka_transactions.Producer(wire, "id", True).start()
+        producer.write("t", 0, b"v")
+        answer = wire.call("EndTxn", 5, **producer.names(), committed=True)
+        self.assertEqual(answer["error_code"], 51, "CONCURRENT_TRANSACTIONS: a power failure would tear the commit")
+        self.rate("")
+        self.wait_moved("disk2")
+        self.assertEqual(producer.end(True), [0])
+
     def test_a_restart_after_a_move_to_memory_fails_the_open_transactions(self):
         self.start()
         self.create()

@@ -12,7 +12,7 @@
 #include <unistd.h>
 
 #include "broker/broker_plugin.h"
-#include "broker/catalog/internal.h"
+#include "broker/catalog/catalog.h"
 #include "broker/common/broker.h"
 #include "broker/groups/groups.h"
 #include "broker/options.h"
