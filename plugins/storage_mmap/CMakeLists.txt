@@ -1,5 +1,5 @@
 set(storage_mmap_sources plugin.c folder.c store.c partition.c sizes.c segment.c file.c index.c log.c view.c read.c tail_cache.c time_lookup.c
-  flush.c sync_time.c journal.c journal_file.c journal_member.c journal_read.c journal_replay.c
+  trust.c flush.c sync_time.c journal.c journal_file.c journal_member.c journal_read.c journal_replay.c
   truncate.c replace.c recovery.c epochs.c checkpoint.c blob.c disk.c space.c spare.c corruption.c scrub.c verify.c)
 streamit_plugin(storage_mmap ${storage_mmap_sources} LINK streamit_batch streamit_engine)
 
@@ -35,6 +35,7 @@ streamit_unit_test(test_storage_mmap_scrub tests/test_scrub.c LINK storage_fixtu
 target_compile_definitions(test_storage_mmap_scrub PRIVATE STI_FAULT_TESTED=1)
 streamit_unit_test(test_storage_mmap_verify tests/test_verify.c LINK storage_fixture storage_mmap_tested)
 target_compile_definitions(test_storage_mmap_verify PRIVATE STI_FAULT_TESTED=1)
+streamit_unit_test(test_storage_mmap_trust tests/test_trust.c LINK storage_fixture storage_mmap_tested)
 streamit_unit_test(test_storage_mmap_space tests/test_space.c LINK storage_fixture storage_mmap_tested)
 target_compile_definitions(test_storage_mmap_space PRIVATE STI_FAULT_TESTED=1)
 target_link_options(test_storage_mmap_space PRIVATE -Wl,--wrap=fstatvfs64)

@@ -815,6 +815,9 @@ struct seglog_waiter *seglog_flush_detach(struct sti_storage_partition *part)
     if (part->verify_job != NULL) {
         abandon_job(part, &part->verify_job);
     }
+    if (part->ahead_job != NULL) {
+        abandon_job(part, &part->ahead_job);
+    }
 
     struct seglog_waiter *waiters = part->waiters;
     part->waiters = NULL;

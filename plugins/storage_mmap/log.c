@@ -626,6 +626,7 @@ static void mark_fresh(struct sti_storage_partition *part, struct seglog_segment
         seg->fresh_from = seg->size;
         seg->fresh_until_us = now_us + FRESH_US;
     }
+    seglog_trust_appended(seg, now_us);
 }
 
 /* With the policy `commit`, copy a run that has just been published into the journal, or make it
@@ -694,11 +695,6 @@ static void publish_run(struct sti_storage_partition *part, const struct sti_sto
 
             seg->last_crc = crc_of(last);
             seg->last_pos = (uint32_t)(pos - last->len);
-
-            /* check_op has checked these offsets, so readers need not. */
-            if (seg->checked_to == seg->size) {
-                seg->checked_to = (uint32_t)pos;
-            }
 
             /* This needs the old size. */
             mark_fresh(part, seg);

@@ -105,7 +105,7 @@ static void make_metrics(struct seglog_store *store)
         {&m->held_files, STI_METRIC_GAUGE, "streamit_storage_held_segments",
          "Closed or deleted segments that readers still use."},
         {&m->read_bytes, STI_METRIC_COUNTER, "streamit_storage_read_copied_bytes_total",
-         "Bytes copied from files to memory, including indexes and headers."},
+         "Bytes copied from files to memory, including indexes, headers and checks of CRCs."},
         {&m->slice_bytes, STI_METRIC_COUNTER, "streamit_storage_read_slice_bytes_total",
          "Bytes returned to readers from mapped files, without copying."},
         {&m->scrub_bytes, STI_METRIC_COUNTER, "streamit_storage_scrub_bytes_total",

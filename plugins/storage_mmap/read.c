@@ -1,8 +1,12 @@
 /* read.c -- returns whole batches as slices of segments, and visits batch headers.
  *
  * A read takes a view of one segment (view.c) and then works without a lock. Its start position
- * comes from the cursor that the previous read left, or from the index. Its end is the published
- * end if everything fits, and otherwise comes from the index and a short walk over headers. A
+ * comes from the cursor that the previous read left, or from the index. It then checks the offset
+ * and the CRC of each batch, because most Kafka clients do not. A corrupted batch ends the slice;
+ * the next read gets STI_E_DATA_LOSS, and verify.c records the corruption.
+ *
+ * Trusted batches (trust.c) are not checked, unless the read has to get them from the disk. Among
+ * them, a read ends at the published end if everything fits, and otherwise uses the index. A
  * reader that keeps up with the log finds its cursor and reads only one header. If the batches have
  * just been written, it makes no system call at all. Small reads at the end come from tail_cache.c.
  *
@@ -10,6 +14,7 @@
  * it. A reader that has needed the disk gets STI_E_WOULD_BLOCK until it has caught up or leaves the
  * segment. Its next pages may be cached, but reading them starts more read-ahead, which can wait.
  */
+#include <stdlib.h>
 #include <string.h>
 #include <sys/resource.h>
 
@@ -23,11 +28,12 @@ enum { COPY_MAX = 1 << 20, EPOCH_UNKNOWN = INT32_MIN };
 /* The part of a segment that one slice covers: the positions [from, to). */
 struct extent {
     uint32_t from, to;
+    uint32_t trusted_to; /* the batches before this position are trusted; may exceed `to` */
     int64_t base_offset; /* base offset of the first batch */
     int64_t next_offset; /* the offset after the last batch */
-    int32_t first_epoch; /* leader epoch of the first batch, if `checked` */
+    int32_t first_epoch; /* leader epoch of the first batch, if `confirmed` */
     int32_t last_epoch;  /* leader epoch of the last batch, or EPOCH_UNKNOWN */
-    bool checked;        /* the header of the first batch has been read */
+    bool confirmed;      /* the header of the first batch has been read */
 };
 
 /* Use the index to advance *pos to a batch that begins within both `limit` and `end_offset`. */
@@ -55,38 +61,58 @@ static int jump(struct sti_storage_partition *part, struct seglog_view *view,
     return rc;
 }
 
-/* End the extent before the corrupted batch that the iterator has reached. */
+/* End the extent before a corrupted batch. */
 static int extent_end_at_bad(struct sti_storage_partition *part, struct seglog_view *view,
-                             struct seglog_iter *s, struct extent *extent, struct sti_err *err)
+                             struct seglog_iter *s, const struct seglog_bad_batch *bad,
+                             struct extent *extent, struct sti_err *err)
 {
-    struct sti_batch_header header;
-    struct seglog_bad_batch bad;
+    extent->to = bad->pos;
+    extent->next_offset = bad->from;
+    extent->last_epoch = EPOCH_UNKNOWN;
+    if (bad->pos > extent->from) {
+        return STI_OK; /* the next read reports the corruption */
+    }
 
+    /* No valid batch precedes it. Find the end of the range, which the error names. */
+    struct sti_batch_header header;
+    return seglog_iter_skip_bad(part, view, s, bad, bad->from, &header, err);
+}
+
+/* The iterator has reached an invalid header. */
+static int extent_end_at_header(struct sti_storage_partition *part, struct seglog_view *view,
+                                struct seglog_iter *s, struct extent *extent, struct sti_err *err)
+{
+    struct seglog_bad_batch bad;
     int rc = seglog_iter_find_bad(view, s, &bad, err);
     if (rc != STI_OK) {
         return rc;
     }
 
     seglog_verify_schedule(part, view->base_offset, view->serial, bad.pos);
-    extent->to = bad.pos;
-    extent->next_offset = bad.from;
-    extent->last_epoch = EPOCH_UNKNOWN;
-    if (bad.pos > extent->from) {
-        return STI_OK; /* the next read reports the corruption */
-    }
-
-    /* No valid batch precedes it. Find the end of the range, which the error names. */
-    return seglog_iter_skip_bad(part, view, s, &bad, bad.from, &header, err);
+    return extent_end_at_bad(part, view, s, &bad, extent, err);
 }
 
-/* Set extent->checked if the batch at the cursor's position has the expected base offset.
+/* The iterator has reached a batch with a wrong CRC. */
+static int extent_end_at_crc(struct sti_storage_partition *part, struct seglog_view *view,
+                             struct seglog_iter *s, struct extent *extent, struct sti_err *err)
+{
+    if (view->nowait) {
+        return STI_E_WOULD_BLOCK;
+    }
+
+    const struct seglog_bad_batch bad = {.pos = s->pos, .from = s->expected};
+    seglog_verify_now(part, view->base_offset, view->serial, bad.pos, bad.from);
+    return extent_end_at_bad(part, view, s, &bad, extent, err);
+}
+
+/* Set extent->confirmed if the batch at the cursor's position has the expected base offset.
  * @return STI_OK, STI_E_WOULD_BLOCK */
-static int extent_check(struct seglog_iter *s, struct extent *extent)
+static int extent_confirm(struct seglog_iter *s, struct extent *extent)
 {
     struct sti_batch_header header;
     int rc = seglog_walk_header(&s->walk, s->pos, &header, NULL);
     if (rc == STI_OK && header.base_offset == extent->base_offset) {
-        extent->checked = true;
+        extent->confirmed = true;
         extent->first_epoch = header.leader_epoch;
     }
     return rc == STI_E_WOULD_BLOCK ? rc : STI_OK;
@@ -99,10 +125,11 @@ struct extent_bounds {
     bool checks_end;  /* the last batch of the file must end at the end offset of the segment */
 };
 
-/* Extend the extent from the iterator's position, one header at a time. */
+/* Extend the extent from the iterator's position, one batch at a time.
+ * @param buf  as in seglog_iter_check */
 static int extent_walk(struct sti_storage_partition *part, struct seglog_view *view,
                        struct seglog_iter *s, const struct extent_bounds *bounds,
-                       struct extent *extent, struct sti_err *err)
+                       struct extent *extent, uint8_t **buf, struct sti_err *err)
 {
     struct sti_batch_header header;
     int rc;
@@ -111,7 +138,7 @@ static int extent_walk(struct sti_storage_partition *part, struct seglog_view *v
         bool wrong_offset = rc == STI_OK && !seglog_iter_follows(s, &header);
         bool wrong_end = rc == STI_E_END && bounds->checks_end && s->expected != view->end_offset;
         if (rc == STI_E_DATA_LOSS || wrong_offset || wrong_end) {
-            return extent_end_at_bad(part, view, s, extent, err);
+            return extent_end_at_header(part, view, s, extent, err);
         }
         if (rc != STI_OK) {
             break;
@@ -131,6 +158,21 @@ static int extent_walk(struct sti_storage_partition *part, struct seglog_view *v
             break;
         }
 
+        if (s->pos >= extent->trusted_to) {
+            /* A long check takes too long for a thread that must not wait. */
+            uint64_t left = MAX(bounds->limit, s->pos + header.total_len) - s->pos;
+            if (view->nowait && left > STI_READ_COPY_MAX) {
+                return STI_E_WOULD_BLOCK;
+            }
+            rc = seglog_iter_check(s, &header, bounds->limit, buf, err);
+        }
+        if (rc == STI_E_DATA_LOSS) {
+            return extent_end_at_crc(part, view, s, extent, err);
+        }
+        if (rc != STI_OK) {
+            break;
+        }
+
         seglog_iter_advance(s, &header);
         extent->next_offset = s->expected;
         extent->last_epoch = header.leader_epoch;
@@ -145,8 +187,8 @@ static int extent_walk(struct sti_storage_partition *part, struct seglog_view *v
     return rc == STI_E_END ? STI_OK : rc;
 }
 
-/* Extend the extent by whole batches, within `max_bytes` and below `end_offset`. Outside the
- * segment's checked range, every header is read and its offset is checked.
+/* Extend the extent by whole batches, within `max_bytes` and below `end_offset`. Each of them is
+ * trusted, or is checked.
  * @param first_whole  include the first batch even if it exceeds `max_bytes`
  * @return STI_OK (to == from if nothing fits), STI_E_WOULD_BLOCK, STI_E_DATA_LOSS, STI_E_IO */
 static int view_extent(struct sti_storage_partition *part, struct seglog_view *view,
@@ -161,7 +203,10 @@ static int view_extent(struct sti_storage_partition *part, struct seglog_view *v
     uint64_t available = clip - extent->from;
     bool all = available <= max_bytes && end_offset >= view->end_offset && clip == view->size;
     uint32_t limit = available < max_bytes ? clip : extent->from + (uint32_t)max_bytes;
-    bool checked = extent->from >= view->checked_from && limit <= view->checked_to;
+
+    extent->trusted_to = seglog_view_trusted_end(view, extent->from);
+    bool starts_trusted = extent->trusted_to > extent->from;
+    bool rest_trusted = extent->trusted_to == view->size;
 
     extent->to = extent->from;
     extent->last_epoch = EPOCH_UNKNOWN;
@@ -169,25 +214,25 @@ static int view_extent(struct sti_storage_partition *part, struct seglog_view *v
     s.expected = extent->base_offset;
 
     /* One header confirms the cursor, unless the batches have just been written. */
-    bool trusted = all && view->fresh;
-    if (checked && !extent->checked && !trusted) {
-        int rc = extent_check(&s, extent);
+    bool just_written = all && view->fresh;
+    if (starts_trusted && !extent->confirmed && !just_written) {
+        int rc = extent_confirm(&s, extent);
         if (rc != STI_OK) {
             return rc;
         }
     }
 
     /* The usual case for a reader that keeps up: the rest of the segment fits. */
-    if (all && checked && (extent->checked || trusted)) {
+    if (all && rest_trusted && (extent->confirmed || just_written)) {
         extent->to = view->size;
         extent->next_offset = view->end_offset;
         extent->last_epoch = view->last_epoch;
         return STI_OK;
     }
 
-    /* Headers may be skipped only where their offsets were checked before. */
-    if (checked && extent->checked) {
-        int rc = jump(part, view, &s.walk, limit, end_offset, &s.pos);
+    /* Only trusted batches may be skipped. The walk takes its next offset from one of them. */
+    if (starts_trusted && extent->confirmed) {
+        int rc = jump(part, view, &s.walk, MIN(limit, extent->trusted_to - 1), end_offset, &s.pos);
         if (rc != STI_OK) {
             return rc;
         }
@@ -201,8 +246,11 @@ static int view_extent(struct sti_storage_partition *part, struct seglog_view *v
     const struct extent_bounds bounds = {.end_offset = end_offset,
                                          .limit = limit,
                                          .first_whole = first_whole,
-                                         .checks_end = !checked && clip == view->size};
-    return extent_walk(part, view, &s, &bounds, extent, err);
+                                         .checks_end = !rest_trusted && clip == view->size};
+    uint8_t *buf = NULL;
+    int rc = extent_walk(part, view, &s, &bounds, extent, &buf, err);
+    free(buf);
+    return rc;
 }
 
 /* Read the headers of the extent to find the epoch of its last batch. This is needed only if an
@@ -283,9 +331,10 @@ static int view_slice(struct seglog_view *view, const struct extent *extent, uin
 
     if ((flags & STI_READ_MEMORY) != 0) {
         rc = seglog_file_memory(view->file, extent->from, len, view->nowait, &data, err);
-    } else if (!view->fresh) {
-        /* A network thread will send this range, and must not wait for the disk. */
-        rc = view_load(view, extent->from, len, err);
+    } else if (!view->fresh && extent->trusted_to > extent->from) {
+        /* A network thread will send this range, and must not wait for the disk. A check has
+         * loaded the batches that are not trusted. */
+        rc = view_load(view, extent->from, MIN(extent->to, extent->trusted_to) - extent->from, err);
     }
 
     if (rc == STI_OK) {
@@ -299,23 +348,11 @@ static int view_slice(struct seglog_view *view, const struct extent *extent, uin
     return rc;
 }
 
-/* Add the extent to the segment's checked range, or replace that range if the two do not touch.
- * @locks part->mu held */
-static void record_checked(struct sti_storage_partition *part, const struct seglog_view *view,
-                           const struct extent *extent)
+/* Make a view trust no batch. */
+static void view_distrust(struct seglog_view *view)
 {
-    STI_ASSERT_LOCKED(&part->mu);
-    struct seglog_segment *seg = part->segs[seglog_segment_find(part, view->base_offset)];
-    if (seg->serial != view->serial || seg->checked_to == UINT32_MAX) {
-        return;
-    }
-
-    if (extent->from < seg->checked_from || extent->from > seg->checked_to) {
-        seg->checked_from = extent->from;
-        seg->checked_to = extent->to;
-    } else if (extent->to > seg->checked_to) {
-        seg->checked_to = extent->to;
-    }
+    view->checked_from = view->checked_to = 0;
+    view->appended_from = view->size;
 }
 
 /* Store where the reader that began at `offset` continues. @locks part->mu held */
@@ -344,9 +381,14 @@ static void record_read(struct sti_storage_partition *part, const struct seglog_
                                        .serial = view->serial,
                                        .pos = extent->to,
                                        .cold = view->cold};
+    const struct seglog_checked read = {.serial = view->serial,
+                                        .from_offset = extent->base_offset,
+                                        .to_offset = extent->next_offset,
+                                        .from_pos = extent->from,
+                                        .to_pos = extent->to};
 
     pthread_mutex_lock(&part->mu);
-    record_checked(part, view, extent);
+    seglog_trust_read(part, view, &read);
     save_cursor(part, offset, next);
     seglog_tail_missed(part, view->serial, extent->from);
     pthread_mutex_unlock(&part->mu);
@@ -392,8 +434,39 @@ static int find_extent(struct sti_storage_partition *part, struct seglog_view *v
 
     extent->base_offset = header.base_offset;
     extent->first_epoch = header.leader_epoch;
-    extent->checked = true;
+    extent->confirmed = true;
     return view_extent(part, view, end_offset, max_bytes, first_whole, extent, err);
+}
+
+/* Find the batches from `offset` on, and fill the next slice of `op` without counting it.
+ * @return STI_E_END if nothing more fits; otherwise as view_extent and view_slice */
+static int view_read(struct sti_storage_partition *part, struct seglog_view *view,
+                     struct sti_storage_read *op, int64_t offset, int64_t end,
+                     struct extent *extent, struct sti_err *err)
+{
+    uint64_t bytes_max = op->max_bytes - op->bytes;
+    if (view->copied && bytes_max > COPY_MAX) {
+        bytes_max = COPY_MAX;
+    }
+
+    *extent = (struct extent){.next_offset = offset};
+    bool first = op->slice_count == 0;
+    int rc = find_extent(part, view, offset, end, bytes_max, first, extent, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    if (extent->to <= extent->from) {
+        return STI_E_END;
+    }
+
+    if (extent->last_epoch == EPOCH_UNKNOWN) {
+        rc = extent_epoch(view, extent, err);
+        if (rc != STI_OK) {
+            return rc;
+        }
+    }
+
+    return view_slice(view, extent, op->flags, &op->slices[op->slice_count], err);
 }
 
 /* Read one slice and advance *offset. *offset is unchanged if nothing more fits. */
@@ -417,50 +490,47 @@ static int read_one(struct sti_storage_partition *part, struct sti_storage_read 
         return STI_E_WOULD_BLOCK;
     }
 
-    long blocks_before = view.nowait ? 0 : thread_blocks_read();
-    uint64_t bytes_max = op->max_bytes - op->bytes;
+    /* Read-ahead gets the next pages of a cold reader from the disk, also trusted ones. */
+    if (view.cold) {
+        view_distrust(&view);
+    }
     view.keeps_index = true;
 
     /* At the limits of files and maps, a reader gets a bounded copy instead of an error. */
     view.copied = !seglog_file_may_lend(view.file) ||
                   ((op->flags & STI_READ_MEMORY) != 0 && !seglog_file_may_map(view.file));
-    if (view.copied && bytes_max > COPY_MAX) {
-        bytes_max = COPY_MAX;
-    }
 
-    struct extent extent = {.next_offset = *offset};
-    bool first = op->slice_count == 0;
-    rc = find_extent(part, &view, *offset, end, bytes_max, first, &extent, err);
-    if (rc != STI_OK || extent.to <= extent.from) {
-        goto done;
-    }
+    struct extent extent;
+    bool may_use_disk = !view.fresh || !view.nowait;
+    long blocks_before = may_use_disk ? thread_blocks_read() : 0;
+    rc = view_read(part, &view, op, *offset, end, &extent, err);
+    bool used_disk = may_use_disk && thread_blocks_read() > blocks_before;
 
-    if (extent.last_epoch == EPOCH_UNKNOWN) {
-        rc = extent_epoch(&view, &extent, err);
-        if (rc != STI_OK) {
-            goto done;
+    /* Trusted pages were evicted, and the disk may return other bytes. Even a read that would block
+     * has started to load them. */
+    if (used_disk && seglog_view_trusted_end(&view, extent.from) > extent.from) {
+        seglog_trust_revoke(part, &view);
+        if (rc == STI_OK) {
+            sti_slice_release(&op->slices[op->slice_count]);
+            view_distrust(&view);
+            rc = view_read(part, &view, op, *offset, end, &extent, err);
         }
     }
 
-    rc = view_slice(&view, &extent, op->flags, &op->slices[op->slice_count], err);
-    if (rc != STI_OK) {
-        goto done;
+    if (rc == STI_OK) {
+        op->slice_count++;
+        op->bytes += extent.to - extent.from;
+        op->next_offset = extent.next_offset;
+        op->last_epoch = extent.last_epoch;
+
+        /* A reader that has needed the disk stays cold until it has caught up. */
+        view.cold = (view.cold || (used_disk && !view.nowait)) && extent.next_offset < end;
+        record_read(part, &view, *offset, &extent);
+        *offset = extent.next_offset;
     }
 
-    op->slice_count++;
-    op->bytes += extent.to - extent.from;
-    op->next_offset = extent.next_offset;
-    op->last_epoch = extent.last_epoch;
-
-    /* A reader that has needed the disk stays cold until it has caught up. */
-    bool used_disk = !view.nowait && thread_blocks_read() > blocks_before;
-    view.cold = (view.cold || used_disk) && extent.next_offset < end;
-    record_read(part, &view, *offset, &extent);
-    *offset = extent.next_offset;
-
-done:
     seglog_file_unref(view.file);
-    return rc;
+    return rc == STI_E_END ? STI_OK : rc;
 }
 
 int seglog_read(struct sti_storage_partition *part, struct sti_storage_read *op)

@@ -782,8 +782,8 @@ static bool trust_checkpoint(struct scan *s, uint32_t i, const struct sti_log_se
     seg->last_crc = entry->last_crc;
     seg->last_pos = entry->last_pos;
 
-    /* Nothing was read, so readers must check the identity of the file and its offsets. */
-    seg->checked_to = 0;
+    /* Nothing was read, so readers must check the identity of the file. */
+    seg->unscanned = true;
     seg->unverified = entry->size > 0;
 
     s->expected = entry->end_offset;
@@ -1012,7 +1012,7 @@ static int recover_log(struct scan *s, struct sti_err *err)
     }
 
     const struct seglog_segment *seg = seglog_segment_active(part);
-    if (seg->checked_to == 0) { /* it was not scanned */
+    if (seg->unscanned) {
         seglog_index_fini(&part->index);
         if (seg->size > 0 && !seglog_index_resume(part, seg, seg->max_timestamp)) {
             index_from_headers(s);

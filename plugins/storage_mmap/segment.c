@@ -20,7 +20,6 @@ struct seglog_segment *seglog_segment_new(struct sti_storage_partition *part, in
     seg->serial = ++part->serial_next;
     seg->max_timestamp = -1;
     seg->last_epoch = -1;
-    seg->checked_to = UINT32_MAX;
     seg->size_max = (uint32_t)MIN(part->settings.segment_bytes, (int64_t)SEGLOG_POS_MAX);
     seg->index_count = SEGLOG_INDEX_UNKNOWN;
 

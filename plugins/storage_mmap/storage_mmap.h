@@ -234,9 +234,9 @@ struct seglog_segment {
     uint32_t first_crc;          /* the CRC in the header of the first batch */
     uint32_t last_crc, last_pos; /* CRC and position of the last batch */
     int32_t last_epoch;          /* the last leader epoch up to here; -1: none */
-    /* Between these positions the batches are known to have consecutive offsets. checked_to is
-     * UINT32_MAX if this process wrote or scanned the whole segment. */
-    uint32_t checked_from, checked_to;
+    /* Until this time, reads trust the batches from appended_from on (trust.c). */
+    uint32_t appended_from, appended_next; /* appended_next: its value after the next renewal */
+    uint64_t appended_until_us;
     /* Until this time, the bytes from this position on are taken to be in the page cache. */
     uint32_t fresh_from;
     uint64_t fresh_until_us;
@@ -250,6 +250,7 @@ struct seglog_segment {
      * after which the journal drops its copy. */
     void *anchor;
     bool exists;     /* the files have been created */
+    bool unscanned;  /* this process has neither written nor scanned the whole segment */
     bool unverified; /* not compared with the checkpoint yet: see seglog_segment_verify */
     bool pinned;     /* the file must not be evicted, or opened by name */
 };
@@ -272,6 +273,14 @@ struct seglog_cursor {
     uint64_t serial; /* the segment's serial; 0: unused */
     uint32_t pos;
     bool cold; /* the reader has needed the disk, and has not caught up since */
+};
+
+/* Batches of one segment that have been checked, and that reads trust until a time (trust.c). */
+struct seglog_checked {
+    uint64_t serial, until_us;
+    int64_t from_offset, to_offset;
+    uint32_t from_pos, to_pos;
+    uint32_t wanted_pos; /* part->ahead_job checks up to here */
 };
 
 /* A corrupted or missing range of the log. The ends are exclusive. */
@@ -339,7 +348,9 @@ struct sti_storage_partition {
     uint32_t corruption_count;
     struct seglog_corruption *corruption;
     struct seglog_cursor cursors[SEGLOG_CURSORS];
-    uint32_t cursor_next;
+    uint32_t cursor_next, ahead_turn;
+    struct seglog_checked checked[SEGLOG_CURSORS];
+    struct seglog_job *ahead_job; /* NULL until it is first needed */
     _Atomic bool poisoned, corrupt;
     _Atomic bool no_readers; /* the last append had STI_APPEND_NO_READERS */
     _Atomic bool opened;     /* seglog_open has finished: other threads may use the segments */
@@ -362,7 +373,7 @@ struct sti_storage_partition {
 
     /* Verification of a position that a reader found corrupted (verify.c). @locks mu */
     struct seglog_job *verify_job; /* NULL until it is first needed */
-    bool closing;                  /* no verification may start, and no spare job */
+    bool closing;                  /* no job may start for readers or spare files */
     int64_t verify_base;
     uint64_t verify_serial, verify_us; /* verify_us: start of the last verification */
     uint32_t verify_pos;
@@ -612,6 +623,10 @@ void seglog_tail_append(struct seglog_file *file, struct sti_append_batch *const
                         uint32_t count, uint64_t len);
 /* Free the cache of a file. NULL is ignored. */
 void seglog_tail_free(struct seglog_file *file);
+
+/* ---- trust.c; view.h has the functions for readers */
+/* Trust the batches that are about to be published. @locks part->mu held */
+void seglog_trust_appended(struct seglog_segment *seg, uint64_t now_us);
 
 /* ---- segment.c */
 /* Allocate a segment that has no files yet. */
@@ -959,6 +974,9 @@ void seglog_direct_begin(struct seglog_direct *direct, const struct sti_storage_
 int seglog_direct_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got);
 /* Free what seglog_direct_begin allocated. */
 void seglog_direct_end(struct seglog_direct *direct);
+/* Verify the batch at `pos`, which begins at `offset`. @thread any that may do I/O @locks none */
+void seglog_verify_now(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
+                       uint32_t pos, int64_t offset);
 /* Schedule the verification of a position at which a reader found an invalid batch. The request is
  * dropped if another one is running or started less than a second ago.
  * @thread any; does no I/O

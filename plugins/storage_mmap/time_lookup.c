@@ -39,8 +39,7 @@ static uint32_t time_start(struct sti_storage_partition *part, struct seglog_vie
         return 0;
     }
 
-    bool own_indexes = view->checked_to == UINT32_MAX;
-    if (!own_indexes || !time_entry_is_valid(part, view, &range.reached, &at, &header)) {
+    if (view->unscanned || !time_entry_is_valid(part, view, &range.reached, &at, &header)) {
         return pos;
     }
     if (header.base_offset <= view->base_offset) {

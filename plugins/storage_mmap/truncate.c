@@ -393,9 +393,7 @@ static uint32_t cut_list(struct sti_storage_partition *part, uint32_t first, int
     seg->last_crc = last->crc;
     seg->last_pos = pos - (uint32_t)last->total_len;
 
-    if (seg->checked_to != UINT32_MAX) {
-        seg->checked_to = MIN(seg->checked_to, pos);
-    }
+    seg->appended_until_us = 0;
 
     seg->cut = seg->exists ? seg->serial : 0;
     seg->unverified = false;

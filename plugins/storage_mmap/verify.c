@@ -1,13 +1,15 @@
 /* verify.c -- confirms corruption that a reader has found, before it is recorded.
  *
- * The reader gets STI_E_DATA_LOSS at once. A job then follows the headers from the start of the
- * segment to the position, and checks the batch there without the page cache. Only bytes that were
- * read and are wrong count as corruption (corruption.c). A read error, a transient memory error, or
- * a segment that has changed meanwhile does not.
+ * The batch is checked again without the page cache. Only bytes that were read and are wrong count
+ * as corruption (corruption.c). A read error, a transient memory error, or a segment that has
+ * changed meanwhile does not.
  *
- * A partition runs one verification at a time and at most one per second, so that a reader's
- * retries cost little. A dropped request is repeated by the next reader, or the scrub finds the
- * corruption.
+ * A read that finds a wrong CRC does this itself, before it returns. After an invalid header, the
+ * position may be wrong too. So that reader gets STI_E_DATA_LOSS at once, and a job follows the
+ * headers from the start of the segment to the position.
+ *
+ * A partition runs one such job at a time and at most one per second, so that a reader's retries
+ * cost little. A dropped request is repeated by the next reader, or the scrub finds the corruption.
  */
 #include <errno.h>
 #include <fcntl.h>
@@ -88,23 +90,24 @@ struct place {
     int64_t expected, prev_base;
 };
 
-/* Fill `p` from the request.
+/* Fill `p` for a walk from the start of a segment to the position `target`.
  * @return false if the segment has changed or is being replaced, or the partition is poisoned
  * @locks part->mu held */
-static bool snapshot_place(struct sti_storage_partition *part, struct place *p)
+static bool snapshot_place(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
+                           uint32_t target, struct place *p)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    uint32_t i = seglog_segment_find(part, part->verify_base);
+    uint32_t i = seglog_segment_find(part, base_offset);
     const struct seglog_segment *seg = part->segs[i];
 
     *p = (struct place){.part = part,
-                        .base_offset = part->verify_base,
-                        .serial = part->verify_serial,
+                        .base_offset = base_offset,
+                        .serial = serial,
                         .size = seg->size,
-                        .target = part->verify_pos,
-                        .expected = part->verify_base};
+                        .target = target,
+                        .expected = base_offset};
     p->next_base = seglog_segment_end(part, i);
-    return seg->serial == part->verify_serial && seg->exists && !seg->pinned && !part->poisoned;
+    return seg->serial == serial && seg->exists && !seg->pinned && !part->poisoned;
 }
 
 /* Follow the headers from the start of the segment to the target, or to the first invalid one.
@@ -217,13 +220,30 @@ static void verify_place(struct place *p)
     free(buf);
 }
 
+void seglog_verify_now(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
+                       uint32_t pos, int64_t offset)
+{
+    struct place place;
+
+    pthread_mutex_lock(&part->mu);
+    bool exists = snapshot_place(part, base_offset, serial, pos, &place);
+    pthread_mutex_unlock(&part->mu);
+
+    if (exists) {
+        place.pos = place.prev = pos;
+        place.expected = offset;
+        verify_place(&place);
+    }
+}
+
 static void verify_run(struct seglog_job *job)
 {
     struct sti_storage_partition *part = job->part;
     struct place place;
 
     pthread_mutex_lock(&part->mu);
-    bool exists = snapshot_place(part, &place);
+    bool exists =
+        snapshot_place(part, part->verify_base, part->verify_serial, part->verify_pos, &place);
     pthread_mutex_unlock(&part->mu);
 
     if (exists) {

@@ -72,8 +72,7 @@ static int take_view(struct sti_storage_partition *part, int64_t offset, bool no
     view->serial = seg->serial;
     view->size = seg->size;
     view->last_epoch = view->active ? part->last_epoch : seg->last_epoch;
-    view->checked_from = seg->checked_from;
-    view->checked_to = seg->checked_to;
+    view->unscanned = seg->unscanned;
     view->unverified = seg->unverified;
     view->index_count = view->active ? part->index.flushed : seg->index_count;
 
@@ -101,8 +100,10 @@ static int take_view(struct sti_storage_partition *part, int64_t offset, bool no
         }
     }
 
-    view->fresh = view->cursor_hit && view->cursor_pos >= seg->fresh_from &&
-                  sti_now_us(part->store->host) < seg->fresh_until_us;
+    uint64_t now_us = sti_now_us(part->store->host);
+    view->fresh =
+        view->cursor_hit && view->cursor_pos >= seg->fresh_from && now_us < seg->fresh_until_us;
+    seglog_trust_view(part, seg, offset, now_us, view);
     return STI_OK;
 }
 

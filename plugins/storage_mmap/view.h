@@ -17,17 +17,27 @@ struct seglog_view {
     uint64_t serial;
     uint32_t size;
     uint32_t index_count;
-    uint32_t cursor_pos; /* position of the requested offset, if cursor_hit */
-    int32_t last_epoch;  /* leader epoch of the segment's last batch */
-    uint32_t checked_from, checked_to;
+    uint32_t cursor_pos;               /* position of the requested offset, if cursor_hit */
+    int32_t last_epoch;                /* leader epoch of the segment's last batch */
+    uint32_t checked_from, checked_to; /* trusted batches around the requested offset */
+    uint32_t appended_from;            /* trusted batches at the end; `size`: none */
     bool active, cursor_hit, nowait;
     bool cold; /* as in struct seglog_cursor */
-    bool unverified;
+    bool unscanned, unverified;
     bool keeps_index; /* more reads will follow: leave the index of the active segment open */
     bool fresh;       /* cursor_hit, and all bytes from there on have just been written */
     bool at_end;      /* the requested offset is the end of the log */
     bool copied;      /* there are too many maps or lent files: return a copy */
 };
+
+/* The end of the trusted batches that begin at `pos`; `pos` if there are none. */
+static inline uint32_t seglog_view_trusted_end(const struct seglog_view *view, uint32_t pos)
+{
+    if (pos >= view->checked_from && pos < view->checked_to) {
+        pos = view->checked_to;
+    }
+    return pos >= view->appended_from ? view->size : pos;
+}
 
 /* An iterator over the batch headers of a segment. */
 struct seglog_iter {
@@ -122,5 +132,22 @@ int seglog_iter_next(struct sti_storage_partition *part, struct seglog_view *vie
  * @return STI_OK, STI_E_WOULD_BLOCK, STI_E_DATA_LOSS, STI_E_IO */
 int seglog_view_locate(struct sti_storage_partition *part, struct seglog_view *view, int64_t offset,
                        uint32_t *pos, struct sti_batch_header *header, struct sti_err *err);
+
+/* ---- trust.c */
+/* Check the CRC of the batch at s->pos, whose header is `header`. The first call gives the iterator
+ * a large buffer, so that the following batches up to position `limit` need few system calls.
+ * @param buf  NULL at first; returned: that buffer, which the caller frees
+ * @return STI_OK, STI_E_WOULD_BLOCK, STI_E_DATA_LOSS, STI_E_IO */
+int seglog_iter_check(struct seglog_iter *s, struct sti_batch_header *header, uint32_t limit,
+                      uint8_t **buf, struct sti_err *err);
+/* Set the trusted ranges of a view for a read of `offset`. @locks part->mu held */
+void seglog_trust_view(struct sti_storage_partition *part, const struct seglog_segment *seg,
+                       int64_t offset, uint64_t now_us, struct seglog_view *view);
+/* Record a read, which has checked the batches that its view does not trust.
+ * @locks part->mu held */
+void seglog_trust_read(struct sti_storage_partition *part, const struct seglog_view *view,
+                       const struct seglog_checked *read);
+/* Make later views of the same segment trust nothing. @locks part->mu not held */
+void seglog_trust_revoke(struct sti_storage_partition *part, const struct seglog_view *view);
 
 #endif /* STORAGE_MMAP_VIEW_H */

@@ -305,26 +305,27 @@ class Log(DamagedFolderCase):
                         "a final answer",
                         lambda: (row := client.produce("victim", 0, [b"more"])).error.code != pb.POISONED and row,
                     )
-                    if answer.error.code:  # a flip outside the checksum: storage has seen it by then, and looked again
+                    if answer.error.code:  # storage has seen it by then, and looked again
                         self.assertEqual(answer.error.code, pb.DATA_LOSS)
                         self.assertEqual(node.wait_log("log_damaged")["from_offset"], batch.base_offset)
                         self.reads_around(node, client, batch.base_offset, batch.next_offset)
-                    else:
+                    else:  # a job may still be confirming an invalid header
                         self.assertEqual(answer.base_offset, BATCHES * RECORDS)
+                        self.assertEqual(node.wait_log("log_damaged")["from_offset"], batch.base_offset)
             self.done(node)
 
     def test_every_codec(self):
         """A flip in the records of a batch of each codec, in a segment that nobody reads at the start."""
         node = self.fresh("stopped")
         path, seen = node.segments("victim", 0)[0], set()
-        for pos, batch in self.batches(node, 0):
-            if batch.codec not in seen:
-                seen.add(batch.codec)
-                self.flip(path, pos + batch.length - 3)
+        flipped = self.batches(node, 0)[: 2 * CODECS : 2]  # neighbours would be one corrupted range
+        for pos, batch in flipped:
+            seen.add(batch.codec)
+            self.flip(path, pos + batch.length - 3)
         self.assertEqual(len(seen), CODECS)
         node.start()
-        for number in range(CODECS):
-            self.consumer_is_told(node, number * RECORDS, number * RECORDS)
+        for _, batch in flipped:
+            self.consumer_is_told(node, batch.base_offset, batch.base_offset)
 
     def test_cuts(self):
         for segment, ending in self.sample([(s, e) for s in (0, 1, -1) for e in ("stopped", "killed")], 4):

@@ -9,6 +9,7 @@ import time
 import grpc_client
 import harness
 import record_batch
+from crc32c import crc32c
 from grpc_client import pb
 from record_batch import Record
 
@@ -136,7 +137,7 @@ class Compaction(harness.TestCase):
         self.assertEqual(self.write(client, [(None, b"v")]), 0)
 
     def test_damage_stops_only_its_own_partition(self):
-        """A record is corrupt on disk where nothing reads it but compaction."""
+        """A record cannot be decoded, although the checksum of its batch is right. Only compaction reads it."""
         node, client = self.begin("broker.compaction_interval_ms=600000")
         client.create("sound", config=COMPACT)
         for i in range(200):
@@ -145,8 +146,12 @@ class Compaction(harness.TestCase):
                 self.assertFalse(row.HasField("error"), row)
         node.stop()  # after a kill, the journal would repair the record
         with open(node.segments("t", 0)[2], "r+b") as file:
-            file.seek(200)
-            file.write(b"\0\0\0\0")
+            data = bytearray(file.read())
+            length = record_batch.decode_one(bytes(data)).length
+            data[length + 61 : length + 63] = b"\xfe\x7f"  # the length of the second batch's record
+            data[length + 17 : length + 21] = crc32c(bytes(data[length + 21 : 2 * length])).to_bytes(4, "big")
+            file.seek(0)
+            file.write(data)
         node.sets.append("broker.compaction_interval_ms=20")
         node.start()
         self.visible(node, "a partition could not be compacted")

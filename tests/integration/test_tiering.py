@@ -747,7 +747,7 @@ class Faults(Tiered):
         with open(self.server.segments("t", 0)[0], "r+b") as file:
             file.seek(55000)
             file.write(b"damage")
-        self.assertIn("offset 50", self.fails("DATA_LOSS", "topic", "upload", "t"))
+        self.assertRegex(self.fails("DATA_LOSS", "topic", "upload", "t"), r"offsets? 50\b")
         self.server.wait_log("log_damaged")
         self.assertEqual(self.files(), [])
 

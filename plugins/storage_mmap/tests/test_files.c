@@ -268,12 +268,18 @@ static void test_files_held_by_readers(void **state)
     assert_int_equal(metric("streamit_storage_held_segments"), 0);
 }
 
-/* The bytes of a slice are those of the map, and the engine reads none of them into memory of its
- * own: headers, and entries of the index, are all that it looks at. */
+/* The bytes of a slice are those of the map, and the engine copies none of a trusted batch:
+ * headers, and entries of the index, are all that it looks at. */
 static void test_slices_are_not_copied(void **state)
 {
     struct fixture_read read;
     (void)state;
+
+    pthread_mutex_lock(&part->mu);
+    for (int i = 0; i < SEGMENTS; i++) {
+        part->segs[i]->appended_until_us = UINT64_MAX; /* also on a slow machine */
+    }
+    pthread_mutex_unlock(&part->mu);
 
     for (int round = 0; round < 2; round++) {
         uint64_t copied = metric("streamit_storage_read_copied_bytes_total");

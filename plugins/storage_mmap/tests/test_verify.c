@@ -1,5 +1,5 @@
-/* test_verify.c -- tests that corruption found by a reader refuses appends once it is confirmed,
- * and not otherwise. The scrub is disabled here.
+/* test_verify.c -- tests that a reader gets no corrupted batch, and that the corruption refuses
+ * appends once it is confirmed, and not otherwise. The scrub is disabled here.
  */
 #include <errno.h>
 #include <fcntl.h>
@@ -12,7 +12,13 @@
 #include "log_fixture.h"
 #include "storage_mmap.h"
 
-enum { BASE_OFFSET = 7, LENGTH = 10, LAST_OFFSET = 26 }; /* a byte of each */
+enum {
+    BASE_OFFSET = 7,
+    LENGTH = 10,
+    CRC = 18,
+    LAST_OFFSET = 26,
+    RECORD = 500
+}; /* a byte of each */
 enum { PAYLOAD = 939, LEN = PAYLOAD + 61, PER_SEGMENT = 16384 / LEN, END = 2 * PER_SEGMENT + 5 };
 
 static struct fixture fx;
@@ -131,7 +137,7 @@ static void test_a_reader_finds_corruption(void **state)
             int64_t at = offsets[k];
             flip(at, bytes[i]);
 
-            if (bytes[i] == LAST_OFFSET) { /* who reads from its start checks the sum */
+            if (bytes[i] == LAST_OFFSET) { /* the search for the next batch finds it */
                 assert_int_equal(read_at(at + 1), STI_OK);
             } else {
                 assert_int_equal(read_at(at), STI_E_DATA_LOSS);
@@ -151,6 +157,66 @@ static void test_a_reader_finds_corruption(void **state)
             assert_int_equal(fx.corrupt_count, 1);
             (void)teardown(state);
             fx.corrupt_count = 0;
+            (void)setup(state);
+        }
+    }
+}
+
+static void reopen(void)
+{
+    struct sti_storage_state st = {.struct_size = sizeof st};
+    assert_int_equal(fx.api->close(part, NULL), STI_OK);
+    assert_int_equal(fixture_open(&fx, "t", 0, &part, &st), STI_OK);
+}
+
+/* Read like the broker, first without waiting, from *offset to the end or to an error. */
+static int read_on(int64_t *offset, uint64_t max_bytes, uint32_t flags)
+{
+    while (*offset < END) {
+        struct fixture_read read;
+        int rc = fixture_read(&fx, part, *offset, END, max_bytes, flags | STI_READ_NO_WAIT, &read);
+        if (rc == STI_E_WOULD_BLOCK) {
+            rc = fixture_read(&fx, part, *offset, END, max_bytes, flags, &read);
+        }
+        if (rc != STI_OK) {
+            return rc;
+        }
+
+        *offset = fixture_read_check(&read, *offset);
+        fixture_read_release(&read);
+    }
+    return STI_OK;
+}
+
+/* A reader gets all batches but the one at `bad`, which is recorded before its error. */
+static void expect_all_but(int64_t bad, uint64_t max_bytes, uint32_t flags)
+{
+    int64_t offset = 0;
+    assert_int_equal(read_on(&offset, max_bytes, flags), STI_E_DATA_LOSS);
+    assert_int_equal(offset, bad);
+
+    int64_t from, to;
+    assert_int_equal(fx.api->damage(part, &from, &to), STI_OK);
+    assert_int_equal(from, bad);
+    assert_int_equal(to, bad + 1);
+
+    offset++;
+    assert_int_equal(read_on(&offset, max_bytes, flags), STI_OK);
+}
+
+/* The first, a middle and the last batch of a segment, as a range of the file and in memory. */
+static void test_no_reader_gets_a_wrong_checksum(void **state)
+{
+    static const int64_t offsets[] = {0, 5, PER_SEGMENT - 1, PER_SEGMENT, END - 3};
+    static const uint64_t sizes[] = {0, 3 * LEN + 100, 1 << 20};
+
+    for (size_t i = 0; i < sizeof offsets / sizeof *offsets; i++) {
+        for (size_t k = 0; k < 2 * (sizeof sizes / sizeof *sizes); k++) {
+            reopen();
+            flip(offsets[i], i % 2 == 0 ? RECORD : CRC);
+            expect_all_but(offsets[i], sizes[k / 2], k % 2 == 0 ? 0 : STI_READ_MEMORY);
+
+            (void)teardown(state);
             (void)setup(state);
         }
     }
@@ -258,9 +324,13 @@ static void test_an_emptied_file(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        CASE(test_a_reader_finds_corruption), CASE(test_a_second_look_may_differ),
-        CASE(test_an_error_is_no_corruption), CASE(test_it_may_be_gone),
-        CASE(test_a_close_comes_first),       CASE(test_an_emptied_file),
+        CASE(test_a_reader_finds_corruption),
+        CASE(test_a_second_look_may_differ),
+        CASE(test_an_error_is_no_corruption),
+        CASE(test_it_may_be_gone),
+        CASE(test_a_close_comes_first),
+        CASE(test_an_emptied_file),
+        CASE(test_no_reader_gets_a_wrong_checksum),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
