@@ -17,7 +17,7 @@
  * client has put into the records of the invalid one do not count (lib/base/torn_write.h).
  *
  * A write-back may have failed without a trace: the process was killed first, or could not create
- * `sync-failed`. So before a scan, the bytes that may be only in the page cache are put on the disk.
+ * `sync-failed`. So before a scan, bytes that may be only in the page cache are put on the disk.
  *
  * Padding, which version 0.6.0 left at the end of the last segment, is truncated by the same rules,
  * but it is not a loss.

@@ -133,7 +133,7 @@ struct faultfs_file *faultfs_control_files(void);
  * @return 0, or the errno with which the call must fail */
 int faultfs_fault(enum faultfs_call call, const char *path, size_t *len);
 
-/* ---- cache.c: the pages of a failed sync. @locks faultfs_lock held ---------------------------- */
+/* ---- cache.c: the pages of a failed sync. @locks faultfs_lock held --------------------------- */
 
 /* A write is about to happen. @param pos  negative: at the end of the file */
 void faultfs_cache_write(int fd, const struct iovec *iov, int count, off_t pos);
