@@ -11,6 +11,9 @@ streamit_test(chaos_failed_writes_thin_disk LABELS chaos COMMAND test_failed_wri
 # These repeat a history hundreds of times, or exhaust memory maps, which the sanitizers need themselves.
 streamit_scripts(chaos power io_errors LABELS chaos release TIMEOUT 3600)
 
+# Each case restarts its nodes about ten times, which takes too long with sanitizers.
+streamit_scripts(chaos real_disks LABELS chaos release TIMEOUT 3600)
+
 foreach(name cluster groups)
   streamit_test(chaos_${name}_kafka LABELS chaos kafka full TIMEOUT 3600
     COMMAND env STREAMIT_CLIENTS=kafka ${PROJECT_SOURCE_DIR}/tests/python ${CMAKE_CURRENT_SOURCE_DIR}/test_${name}.py)

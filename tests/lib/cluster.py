@@ -412,6 +412,18 @@ class Cluster:
         self.network.close()
 
 
+class Standalone(Cluster):
+    """A node of etc/standalone.cfg, for the loads and faults that take a cluster."""
+
+    def __init__(self, folder, sets=()):
+        super().__init__(folder, brokers=0, sets=sets)
+        node = self.add(1, "standalone.cfg")
+        node.sets = [each for each in node.sets if not each.startswith(("node.cluster=", "plugins.peer_grpc."))]
+
+    def wait_voters(self):
+        """It serves as soon as it has started."""
+
+
 class ClusterCase(harness.TestCase):
     def cluster(self, sets=(), patient=True, **kwargs):
         """A cluster that is not started yet. patient=False: with the default timeouts, for tests that pause nodes or

@@ -32,7 +32,7 @@ class Load:
         self.producers = {name: self._producer() for name in "abcdefgh"[:producers]}
         self.values = {name: [] for name in self.producers}  # in the order of the sends
         self.reader = self.reader_of(topic)
-        self.reader.start("drain", harness.WAIT_S * 1000, ENDLESS)
+        self.follow()
         self.threads = [threading.Thread(target=self._guard, args=(self._produce, name)) for name in self.producers]
         self.threads += [threading.Thread(target=self._guard, args=(run,)) for run in (self._watch, self._watch_self)]
 
@@ -49,6 +49,10 @@ class Load:
         for partition in range(self.partitions):
             driver.ok("assign", topic, partition, -2)
         return driver
+
+    def follow(self):
+        """Let the reader read on. It stops at an error, which is then its answer."""
+        self.reader.start("drain", harness.WAIT_S * 1000, ENDLESS)
 
     def start(self):
         for thread in self.threads:

@@ -8,6 +8,8 @@
 The disk is a small file system of its own where the machine allows mounts (`harness.own_mounts`), and the fault layer
 stands between the node and its files where there is one (`faultfs.available`). Without them the node runs as always,
 and the faults that need them cannot be had.
+
+`Machine` takes the effect of a power cut from a model of the disk. `RealMachine` leaves it to a real file system.
 """
 
 import os
@@ -17,9 +19,15 @@ import uuid
 import faultfs
 import harness
 import powerloss
+from file_systems import Disk, grow_tmpfs, shrink_tmpfs
 
 DISK_MIB = 2048  # memory is taken for what is stored only
 JOURNAL_BYTES = 1 << 30  # a file with holes
+
+
+def _new_boot_id(layer, rng):
+    with open(layer.boot_id, "w", encoding="ascii") as file:
+        file.write(f"{uuid.UUID(int=rng.getrandbits(128))}\n")
 
 
 class Machine:
@@ -52,20 +60,12 @@ class Machine:
             self.before = powerloss.read_tree(self.node.data_dir)
             powerloss.clear_journal(self.layer.journal)
 
-    def _resize(self, size):
-        command = ["mount", "-o", f"remount,size={size}", self.disk]
-        return subprocess.run(command, capture_output=True, check=False).returncode == 0
-
     def fill(self):
         """Nothing more fits on the disk."""
-        while True:
-            stat = os.statvfs(self.disk)
-            if self._resize(max(stat.f_blocks - stat.f_bfree, 1) * stat.f_frsize):  # the size 0 means unlimited
-                return
-            # The node has written meanwhile.
+        shrink_tmpfs(self.disk)
 
     def make_room(self):
-        assert self._resize(f"{DISK_MIB}m")
+        grow_tmpfs(self.disk, DISK_MIB)
 
     def lose_power(self, rng):
         """What an earlier process had written counts as synced; of what this one wrote, any part that was not may be
@@ -74,8 +74,7 @@ class Machine:
             disk, wrong = powerloss.settle(records, self.before, self.node.data_dir)
             assert not wrong, f"the journal differs from the folder: {wrong}"
             powerloss.write_tree(disk.crash(rng), self.node.data_dir)
-        with open(self.layer.boot_id, "w", encoding="ascii") as file:
-            file.write(f"{uuid.UUID(int=rng.getrandbits(128))}\n")
+        _new_boot_id(self.layer, rng)
 
     def close(self):
         """The disk is gone as soon as no process uses it."""
@@ -83,3 +82,34 @@ class Machine:
             subprocess.run(["umount", "--lazy", self.disk], check=True)
         if self.layer:
             self.layer.close()
+
+
+class RealMachine:
+    """The same faults on a file system of `file_systems.KINDS`. It needs mounts and the fault layer."""
+
+    def __init__(self, node, folder, kind, mib):
+        self.disk = Disk(os.path.join(folder, f"disk{node.id}"), kind, mib)
+        node.data_dir = os.path.join(self.disk.mount, "data")
+        self.layer = faultfs.Layer(folder, node.data_dir, boot_id=str(uuid.uuid4()), name=f"layer{node.id}")
+        node.prefix = self.layer.prefix()
+        node.machine = self
+        os.mkdir(node.data_dir)
+        self.disk.sync()
+
+    def starts(self):
+        """A real disk needs no record of what the folder held."""
+
+    def fill(self):
+        self.disk.fill("other")
+
+    def make_room(self):
+        self.disk.unfill()
+
+    def lose_power(self, rng):
+        self.disk.cut_power()
+        self.disk.boot()
+        _new_boot_id(self.layer, rng)
+
+    def close(self):
+        self.disk.close()
+        self.layer.close()
