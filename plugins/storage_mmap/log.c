@@ -283,7 +283,8 @@ static bool is_due_to_roll(struct sti_storage_partition *part, const struct segl
         seglog_file_unref(file);
     }
 
-    return now - part->first_ms >= part->settings.segment_ms;
+    /* The clock may have been ahead when the segment began, so a negative age counts too. */
+    return llabs(now - part->first_ms) >= part->settings.segment_ms;
 }
 
 /* Write the checkpoint before the first change of the log. After a failure the next change retries.

@@ -556,6 +556,23 @@ static void test_a_probe_is_in_progress_only_once_it_has_a_thread(void **state)
     assert_int_equal(ended_while_running, 0);
 }
 
+/* Retention would never reach a segment that keeps getting records. */
+static void test_a_segment_from_a_clock_that_was_ahead_is_closed(void **state)
+{
+    (void)state;
+    int64_t end, newest_ms;
+    uint64_t bytes;
+
+    fx.settings.segment_ms = 3600000;
+    struct sti_storage_partition *part = partition_with("t", 1);
+    part->first_ms += INT64_C(365) * 86400000;
+
+    assert_int_equal(fixture_append(&fx, part, 1, 1, 100, 1000, 1), STI_OK);
+    assert_int_equal(fx.api->segment(part, 0, &end, &bytes, &newest_ms), STI_OK);
+    assert_int_equal(end, 1);
+    assert_int_equal(fx.api->close(part, NULL), STI_OK);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -568,6 +585,8 @@ int main(void)
         cmocka_unit_test_setup_teardown(test_reserves_less_when_scarce, setup, teardown),
         cmocka_unit_test_setup_teardown(test_opens_when_nothing_can_be_written, setup, teardown),
         cmocka_unit_test_setup_teardown(test_trims_when_nothing_can_be_written, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_a_segment_from_a_clock_that_was_ahead_is_closed, setup,
+                                        teardown),
         cmocka_unit_test_setup_teardown(test_discard_syncs_nothing, setup, teardown),
         cmocka_unit_test_setup_teardown(test_a_roll_takes_the_spare, setup, teardown),
         cmocka_unit_test_setup_teardown(test_a_spare_that_is_not_empty_is_dropped, setup, teardown),
