@@ -314,7 +314,7 @@ enum exposure {
     /* Only replicas outside the ISR are marked. Their nodes may be down for long, but one may also
      * join at any moment. */
     EXPOSED_UNTIL_MARKERS,
-    EXPOSED /* this ends by itself: with a sync, or with the move out of memory */
+    EXPOSED /* this ends with a sync, or when the move out of memory ends or is given up */
 };
 
 /* True if the replica of this node is in memory. */
@@ -379,10 +379,11 @@ static enum exposure exposure_of(const struct txn_shard *shard, const struct txn
         enum exposure exposure = partition_exposure(shard->broker, image, topic, index);
         worst = MAX(worst, exposure);
         if (exposure == EXPOSED) {
-            sti_err_set(err, STI_E_CONCURRENT_TRANSACTIONS,
-                        "the commit waits until %.80s-%d has synced its records after a change of "
-                        "flush.policy or storage; try again",
-                        topic->name, index);
+            sti_err_set(
+                err, STI_E_CONCURRENT_TRANSACTIONS,
+                "the commit waits until %.80s-%d is on disk after a change of flush.policy or "
+                "storage; try again, and run `streamit doctor` if this lasts",
+                topic->name, index);
         }
     }
 

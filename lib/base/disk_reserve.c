@@ -112,7 +112,7 @@ static int grow(int fd, uint64_t size, uint64_t bytes)
         }
 
         (void)!ftruncate(fd, (off_t)size);
-        if (len == UNIT || (error != ENOSPC && error != EDQUOT)) {
+        if (len == UNIT || !errno_lacks_space(error)) {
             return error;
         }
         len /= 2;
@@ -197,7 +197,7 @@ int disk_reserve_truncate(int dir_fd, int fd, uint64_t size)
 
     do {
         error = ftruncate(fd, (off_t)size) == 0 ? 0 : errno;
-    } while (disk_reserve_retry(&use, error == ENOSPC || error == EDQUOT));
+    } while (disk_reserve_retry(&use, errno_lacks_space(error)));
     return error;
 }
 
@@ -208,6 +208,7 @@ int disk_reserve_probe(int dir_fd, uint64_t bytes)
     if (fd < 0) {
         return errno;
     }
+    (void)unlinkat(dir_fd, PROBE_FILE, 0); /* a crash must leave nothing behind */
 
     /* NFS reports a quota only to the sync. */
     int error = allocate(fd, 0, whole_units(bytes));
@@ -221,6 +222,5 @@ int disk_reserve_probe(int dir_fd, uint64_t bytes)
     /* XFS frees a deleted file in the background, but a truncated one at once. */
     (void)!ftruncate(fd, 0);
     (void)close(fd);
-    (void)unlinkat(dir_fd, PROBE_FILE, 0);
     return error;
 }

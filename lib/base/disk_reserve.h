@@ -11,6 +11,7 @@
 #ifndef STREAMIT_LIB_BASE_DISK_RESERVE_H
 #define STREAMIT_LIB_BASE_DISK_RESERVE_H
 
+#include <errno.h>
 #include <stdbool.h>
 #include <stdint.h>
 
@@ -26,6 +27,12 @@ struct disk_reserve_use {
     uint32_t attempts;
 };
 
+/* True for the errors that free space can end. */
+static inline bool errno_lacks_space(int error)
+{
+    return error == ENOSPC || error == EDQUOT;
+}
+
 /* The bytes that the reserve holds. A copy without blocks holds none. */
 uint64_t disk_reserve_size(int dir_fd);
 
@@ -37,7 +44,7 @@ int disk_reserve_resize(int dir_fd, uint64_t bytes);
  *
  *     do {
  *         error = operation();
- *     } while (disk_reserve_retry(&use, error == ENOSPC));
+ *     } while (disk_reserve_retry(&use, errno_lacks_space(error)));
  *
  * @return true if space was released. Otherwise the reserve is as full again as the disk allows */
 bool disk_reserve_retry(struct disk_reserve_use *use, bool disk_is_full);

@@ -12,7 +12,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-enum { WINDOW_BYTES = 1 << 20, SECTOR_BYTES = 512 };
+enum { WINDOW_BYTES = REWRITE_ALIGN, SECTOR_BYTES = 512 };
 
 /* The part of the file that is being compared. */
 struct window {
@@ -168,14 +168,16 @@ static int read_disk(struct window *w)
 enum drop {
     DROP_NOTHING, /* so the cache keeps its copy for as long as the disk fails */
     DROP_PAGES,
-    DROP_FILE /* a page can be part of a larger unit of the cache, which goes only as a whole */
+    DROP_UNITS /* a page can be part of a larger unit of the cache, which goes only as a whole */
 };
 
 /* Write the pages that the disk lacks, and read the window back. */
 static int write_missing(struct window *w, enum drop drop)
 {
-    if (drop == DROP_FILE) {
-        (void)posix_fadvise(w->fd, 0, 0, POSIX_FADV_DONTNEED);
+    /* The cache may have the only copy of the next window. */
+    if (drop == DROP_UNITS) {
+        (void)posix_fadvise(w->fd, (off_t)(w->pos - w->pos % WINDOW_BYTES), WINDOW_BYTES,
+                            POSIX_FADV_DONTNEED);
     }
 
     for (size_t from = 0, to; next_missing(w, &from, &to); from = to) {
@@ -209,7 +211,7 @@ static int settle(struct window *w, bool has_copy, bool has_failed)
     }
 
     for (enum drop drop = DROP_NOTHING; rc == 0 && !is_complete(w); drop++) {
-        rc = drop <= DROP_FILE ? write_missing(w, drop) : EIO;
+        rc = drop <= DROP_UNITS ? write_missing(w, drop) : EIO;
     }
     return rc;
 }
@@ -221,12 +223,29 @@ static uint64_t piece_end(const struct rewrite_piece *piece)
     return piece->pos + piece->len;
 }
 
+/* Fill a part of w->wanted with what a read returns, and with zeros beyond the end of the file. */
+static int read_wanted(const struct window *w, size_t from, size_t to)
+{
+    while (from < to) {
+        ssize_t n = pread(w->fd, w->wanted + from, to - from, (off_t)(w->pos + from));
+        if (n == 0) {
+            memset(w->wanted + from, 0, to - from);
+            break;
+        }
+        if (n < 0 && errno != EINTR) {
+            return errno;
+        }
+        from += (size_t)MAX(n, 0);
+    }
+    return 0;
+}
+
 /* Let the window begin at the page of `pos`, and fill w->wanted: with the pieces that have data,
  * and around them with what a read returns. */
 static int fill(struct window *w, uint64_t pos, const struct rewrite_piece *pieces, size_t count)
 {
     w->pos = pos - pos % w->page_bytes;
-    uint64_t limit = w->pos + WINDOW_BYTES;
+    uint64_t limit = pos - pos % WINDOW_BYTES + WINDOW_BYTES;
 
     uint64_t end = 0;
     size_t used = 0;
@@ -235,24 +254,23 @@ static int fill(struct window *w, uint64_t pos, const struct rewrite_piece *piec
     }
     w->len = (size_t)(MIN(roundup(end, w->page_bytes), w->file_end) - w->pos);
 
-    size_t got;
-    int rc = read_window(w, w->wanted, &got);
-    if (rc != 0) {
-        return rc;
-    }
-    if (got < w->len) {
-        memset(w->wanted + got, 0, w->len - got);
-    }
-
+    /* What a piece covers is not read, because its blocks may be unreadable. */
+    size_t filled = 0;
     for (const struct rewrite_piece *piece = pieces; piece < pieces + used; piece++) {
         uint64_t from = MAX(piece->pos, w->pos);
         uint64_t to = MIN(piece_end(piece), limit);
-        if (piece->data != NULL && from < to) {
-            memcpy(w->wanted + (from - w->pos), piece->data + (from - piece->pos),
-                   (size_t)(to - from));
+        if (piece->data == NULL || from >= to) {
+            continue;
         }
+
+        int rc = read_wanted(w, filled, (size_t)(from - w->pos));
+        if (rc != 0) {
+            return rc;
+        }
+        memcpy(w->wanted + (from - w->pos), piece->data + (from - piece->pos), (size_t)(to - from));
+        filled = MAX(filled, (size_t)(to - w->pos));
     }
-    return 0;
+    return read_wanted(w, filled, w->len);
 }
 
 int rewrite_pieces(int fd, const struct rewrite_piece *pieces, size_t count, bool has_failed)

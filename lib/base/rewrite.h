@@ -22,6 +22,10 @@
 #include <stddef.h>
 #include <stdint.h>
 
+/* No unit of the page cache crosses a multiple of this. A call may drop cached pages up to the next
+ * one, so divide a long range there. */
+enum { REWRITE_ALIGN = 2 << 20 };
+
 /* Bytes that belong at a position of a file. */
 struct rewrite_piece {
     const uint8_t *data; /* borrowed */

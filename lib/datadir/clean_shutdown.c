@@ -11,6 +11,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "lib/base/disk_reserve.h"
 #include "streamit/plugin.h"
 
 enum { BOOT_ID_LEN = 36, STATE_LEN = sizeof "running " - 1, HOLE_LEN = 1 };
@@ -49,7 +50,7 @@ static bool is_copy(int fd, const struct stat *st)
     char text[CLEAN_SHUTDOWN_MAX] = "", *end;
     struct statx times;
 
-    if (pread(fd, text, sizeof text - 1, 0) <= INODE_AT) {
+    if (pread(fd, text, sizeof text - 1, 0) <= INODE_AT && st->st_size != HOLE_LEN) {
         return false;
     }
 
@@ -79,10 +80,10 @@ int32_t clean_shutdown_read(const char *data_dir)
     }
 
     bool known = fstat(fd, &st) == 0;
-    if (known && st.st_size == HOLE_LEN) {
-        end = STI_END_POWER_LOST; /* the disk was too full to record the boot */
-    } else if (known && is_copy(fd, &st)) {
+    if (known && is_copy(fd, &st)) {
         end = STI_END_COPIED;
+    } else if (known && st.st_size == HOLE_LEN) {
+        end = STI_END_POWER_LOST; /* the disk was too full to record the boot */
     } else if (known && has_own_times(&st)) {
         size_t len = text_for("stopped", &st, expected), behind = STATE_LEN + BOOT_ID_LEN;
         bool own = len > 0 && read(fd, found, sizeof found) == (ssize_t)len &&
@@ -141,8 +142,8 @@ static bool overwrite(const char *data_dir, int fd, const char *state)
  * needs no block and cannot hide a power failure. */
 static void invalidate(const char *path, int fd, int error)
 {
-    bool is_full = error == ENOSPC || error == EDQUOT;
-    if (is_full && ftruncate(fd, 0) == 0 && ftruncate(fd, HOLE_LEN) == 0 && fsync(fd) == 0) {
+    if (errno_lacks_space(error) && ftruncate(fd, 0) == 0 && ftruncate(fd, HOLE_LEN) == 0 &&
+        fsync(fd) == 0) {
         return;
     }
 

@@ -437,7 +437,7 @@ int metalog_log_recover_tail(struct metalog_log *log, struct sti_err *err)
             error = state == STI_FRAME_SOUND
                         ? rewrite_pieces(log->fd, &frame, 1, /* has_failed */ false)
                         : EIO;
-        } while (disk_reserve_retry(&use, error == ENOSPC || error == EDQUOT));
+        } while (disk_reserve_retry(&use, errno_lacks_space(error)));
 
         if (error != 0) {
             return metalog_io_error(log->path, err, "writing its last frame again", error);

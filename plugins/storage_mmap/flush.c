@@ -42,7 +42,6 @@
 enum {
     ROUNDS_MAX = 16,              /* syncs before the job yields its thread */
     UNSYNCED_BYTES_MAX = 4 << 20, /* in the active segment, before an early sync */
-    SMALL_LOG_BYTES = 16 << 20,   /* a smaller log of one segment is not synced early */
     BEHIND_BYTES = 512 << 10,     /* a piece of the write-behind */
     BEHIND_US = 10000,            /* between two of them, in the whole store */
     STEP_SEGMENTS = 32,           /* a sync reports its progress after this many segments, */
@@ -131,7 +130,7 @@ void seglog_flush_direct(struct sti_storage_partition *part, int64_t until)
 /* @locks part->mu held */
 static bool is_small(const struct sti_storage_partition *part)
 {
-    return part->seg_count == 1 && seglog_segment_active(part)->size < SMALL_LOG_BYTES;
+    return part->seg_count == 1 && seglog_segment_active(part)->size < SEGLOG_SMALL_LOG_BYTES;
 }
 
 /* True if so much data is unsynced that a sync is due under any policy. @locks part->mu held */

@@ -77,7 +77,7 @@ void seglog_mark_sync_failed(const struct seglog_store *store, const char *name)
     int fd;
     do {
         fd = openat(store->dir_fd, path, O_WRONLY | O_CREAT | O_CLOEXEC, 0640);
-    } while (disk_reserve_retry(&use, fd < 0 && (errno == ENOSPC || errno == EDQUOT)));
+    } while (disk_reserve_retry(&use, fd < 0 && errno_lacks_space(errno)));
     seglog_fd_close(fd);
 }
 

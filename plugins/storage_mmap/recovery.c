@@ -42,7 +42,6 @@
 
 enum {
     SCAN_BUF = 256 * 1024,
-    REWRITE_STEP = 4 << 20,      /* between two reports of progress */
     ALLOCATION_SLACK = 64 * 1024 /* a file may occupy this much more without a reservation */
 };
 
@@ -672,16 +671,22 @@ static int rewrite_unsynced(struct scan *s, const struct seglog_segment *seg, st
         return STI_OK;
     }
 
-    /* All but the last group was synced, or was replayed from the journal. */
-    uint64_t pos = seg->size - MIN((uint64_t)seg->size, s->group);
+    /* With `commit`, all but the last group was synced, or was replayed from the journal. The other
+     * policies sync larger logs as they grow. An older failure is marked, or the next sync reports
+     * it. */
+    uint64_t unsynced = s->group != UINT64_MAX || s->direct ? s->group : SEGLOG_SMALL_LOG_BYTES;
+    uint64_t pos = seg->size - MIN((uint64_t)seg->size, unsynced);
+    bool has_failed = false;
 
-    for (; pos < seg->size; pos += REWRITE_STEP) {
+    for (uint64_t end; pos < seg->size; pos = end) {
+        end = MIN(pos - pos % REWRITE_ALIGN + REWRITE_ALIGN, (uint64_t)seg->size);
         struct disk_reserve_use use = seglog_reserve_use(part->store, SEGLOG_TO_FREE);
         int rc;
         do {
-            rc = rewrite_cached(s->fd, pos, MIN(seg->size - pos, (uint64_t)REWRITE_STEP));
+            rc = rewrite_cached(s->fd, pos, end - pos);
             if (rc != 0) {
                 seglog_mark_sync_failed(part->store, part->name); /* it may have left a hole */
+                has_failed = true;
             }
         } while (seglog_reserve_retry_errno(part->store, &use, rc));
 
@@ -695,6 +700,12 @@ static int rewrite_unsynced(struct scan *s, const struct seglog_segment *seg, st
         }
     }
 
+    /* Go on as if the open had found the marker. */
+    if (has_failed && !s->direct) {
+        close_segment(s);
+        s->direct = true;
+        return open_segment(s, seg, err);
+    }
     return STI_OK;
 }
 

@@ -19,20 +19,21 @@ enum {
     DISK_DIVISOR = 64, /* the least size is this part of the disk, within these bounds: */
     LEAST_BYTES_MIN = 1 << 20,
     LEAST_BYTES_MAX = 8 << 20,
+    LEAST_BYTES_STEP = 2 * DISK_RESERVE_UNIT,
     LEFT_FREE_BYTES = 2 << 20 /* the reserve does not grow into the last free bytes */
 };
 
-/* The part of the reserve that only SEGLOG_TO_FREE may use. */
+/* The part of the reserve that only SEGLOG_TO_FREE may use. It is at least what a replay needs. It
+ * grows in steps, so that a light load never changes the file. */
 static uint64_t kept_bytes(const struct seglog_store *store)
 {
-    return store->reserve.least_bytes / 2 + store->reserve.replay_bytes;
+    uint64_t step = store->reserve.least_bytes / 2;
+    return step == 0 ? 0 : (store->reserve.replay_bytes / step + 1) * step;
 }
 
-/* A multiple of the least size, so that a light load never changes the file. */
 static uint64_t wanted_bytes(const struct seglog_store *store)
 {
-    uint64_t least = store->reserve.least_bytes;
-    return least == 0 ? 0 : roundup(kept_bytes(store), least);
+    return kept_bytes(store) + store->reserve.least_bytes / 2;
 }
 
 static uint64_t probe_bytes(const struct seglog_store *store)
@@ -55,7 +56,8 @@ static uint64_t next_size(const struct seglog_store *store, uint64_t held, uint6
     }
 
     /* A journal that is reused shrinks for a moment. On a full disk, a replay may still wait. */
-    bool shrinks = held >= 2 * wanted && free_bytes > held;
+    bool is_surplus = held >= 2 * wanted || wanted == store->reserve.least_bytes;
+    bool shrinks = is_surplus && free_bytes > held;
     return shrinks ? wanted : held;
 }
 
@@ -88,10 +90,9 @@ static void probe(struct seglog_store *store, uint64_t free_bytes)
 
     store->reserve.was_refused = false;
     int error = disk_reserve_probe(store->dir_fd, probe_bytes(store));
-    bool lacks_space = error == ENOSPC || error == EDQUOT;
 
-    store->reserve.refusal = lacks_space ? error : 0;
-    if (lacks_space) {
+    store->reserve.refusal = errno_lacks_space(error) ? error : 0;
+    if (errno_lacks_space(error)) {
         store->reserve.was_refused = true;
     }
 }
@@ -152,7 +153,8 @@ void seglog_reserve_for_replay(struct seglog_store *store, uint64_t bytes)
 
 void seglog_reserve_report(struct seglog_store *store, struct sti_storage_space *space)
 {
-    uint64_t least = space->total_bytes / DISK_DIVISOR / DISK_RESERVE_UNIT * DISK_RESERVE_UNIT;
+    uint64_t least = space->total_bytes / DISK_DIVISOR;
+    least -= least % LEAST_BYTES_STEP;
     store->reserve.least_bytes = MIN(MAX(least, LEAST_BYTES_MIN), LEAST_BYTES_MAX);
 
     uint64_t held = disk_reserve_size(store->dir_fd);

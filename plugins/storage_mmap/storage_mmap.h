@@ -54,6 +54,9 @@
 #define SEGLOG_INDEX_UNKNOWN 0xffffffffu /* the index has not been checked yet */
 #define SEGLOG_CURSORS       4u
 
+/* A smaller log of one segment is not synced early (flush.c). */
+#define SEGLOG_SMALL_LOG_BYTES (16u << 20)
+
 /* Syncs at once that acknowledgements wait for: half of the executor's least default size. */
 #define SEGLOG_AWAITED_SYNCS_MAX 16
 

@@ -17,6 +17,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "lib/base/rewrite.h"
 #include "storage_mmap.h"
 
 enum { ALIGN = 4096, PAUSE_US = 1000000 };
@@ -212,6 +213,10 @@ static void verify_place(struct place *p)
         sti_log_walk_init(&walk, seglog_direct_read, &direct, buf, SEGLOG_DIRECT_BYTES, p->size);
         if (is_corrupted(p, &walk, &range)) {
             (void)seglog_corruption_found(p->part, p->serial, file->log_fd, &range);
+        } else if (!p->part->poisoned) {
+            /* Only the page cache is wrong. Let the next reader get the batch from the disk. */
+            (void)posix_fadvise(file->log_fd, p->pos - p->pos % REWRITE_ALIGN, 2 * REWRITE_ALIGN,
+                                POSIX_FADV_DONTNEED);
         }
         seglog_direct_end(&direct);
     }

@@ -132,7 +132,9 @@ const struct advice advice[] = {
      "Remove the limit: `ulimit -f unlimited`, or LimitFSIZE in the systemd unit."},
     {"clock", true, "Times of records, retention by time and reads from a time are wrong.",
      fix_clocks},
-    {"move_blocked", true, "These replicas work, but stay in their old storage.",
+    {"move_blocked", true,
+     "These replicas work, but stay in their old storage. If that is memory, transactions cannot "
+     "commit on them.",
      "Add the storage instance to the node, or free space in it. The node keeps trying. To give "
      "up, set the old name again: `streamit topic alter TOPIC --config storage=OLD`."},
     {"copy_paused", true, "Moves to this node wait, so that its disk keeps room for producers.",

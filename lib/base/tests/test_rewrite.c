@@ -8,6 +8,7 @@
 #include <stddef.h>
 #include <stdint.h>
 #include <stdlib.h>
+#include <sys/param.h>
 #include <unistd.h>
 
 #include <cmocka.h>
@@ -19,7 +20,8 @@ enum { MIB = 1 << 20, FILE_BYTES = 3 * MIB + 123 };
 static uint8_t data[FILE_BYTES], found[FILE_BYTES + 1];
 static int fd;
 static size_t written_bytes;
-static bool refuses_direct, loses_writes;
+static off_t dropped_end;
+static bool refuses_direct, loses_writes, unreadable_until_written;
 
 ssize_t __real_pwrite64(int to, const void *bytes, size_t len, off_t pos);
 ssize_t __wrap_pwrite64(int to, const void *bytes, size_t len, off_t pos);
@@ -27,6 +29,25 @@ ssize_t __wrap_pwrite64(int to, const void *bytes, size_t len, off_t pos)
 {
     written_bytes += len;
     return loses_writes ? (ssize_t)len : __real_pwrite64(to, bytes, len, pos);
+}
+
+ssize_t __real_pread64(int from, void *bytes, size_t len, off_t pos);
+ssize_t __wrap_pread64(int from, void *bytes, size_t len, off_t pos);
+ssize_t __wrap_pread64(int from, void *bytes, size_t len, off_t pos)
+{
+    if (unreadable_until_written && written_bytes == 0) {
+        errno = EIO;
+        return -1;
+    }
+    return __real_pread64(from, bytes, len, pos);
+}
+
+int __real_posix_fadvise64(int of, off_t pos, off_t len, int advice);
+int __wrap_posix_fadvise64(int of, off_t pos, off_t len, int advice);
+int __wrap_posix_fadvise64(int of, off_t pos, off_t len, int advice)
+{
+    dropped_end = MAX(dropped_end, len == 0 ? FILE_BYTES : pos + len);
+    return __real_posix_fadvise64(of, pos, len, advice);
 }
 
 int __real_fcntl64(int of, int command, ...);
@@ -55,7 +76,8 @@ static int setup(void **state)
     }
 
     written_bytes = 0;
-    refuses_direct = loses_writes = false;
+    dropped_end = 0;
+    refuses_direct = loses_writes = unreadable_until_written = false;
     fd = mkstemp(path);
     return fd < 0 ? -1 : unlink(path);
 }
@@ -160,6 +182,21 @@ static void a_write_that_cannot_be_read_back_is_an_error(void **state)
     spoil(50);
     loses_writes = true;
     assert_int_equal(rewrite_pieces(fd, &first, 1, false), EIO);
+
+    /* The cache may have the only copy of the later pages. */
+    assert_int_equal(dropped_end, REWRITE_ALIGN);
+}
+
+static void pieces_replace_unreadable_blocks(void **state)
+{
+    (void)state;
+    const struct rewrite_piece all = piece(0, FILE_BYTES);
+
+    store(FILE_BYTES);
+    spoil(50);
+    unreadable_until_written = true;
+    assert_int_equal(rewrite_pieces(fd, &all, 1, false), 0);
+    expect_all();
 }
 
 #define CASE(f) cmocka_unit_test_setup_teardown(f, setup, teardown)
@@ -170,6 +207,7 @@ int main(void)
         CASE(what_the_disk_has_is_not_written),
         CASE(without_direct_reads_the_pieces_are_always_written),
         CASE(a_write_that_cannot_be_read_back_is_an_error),
+        CASE(pieces_replace_unreadable_blocks),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

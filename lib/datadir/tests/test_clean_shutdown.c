@@ -149,6 +149,28 @@ static void test_it_cannot_be_written(void **state)
     assert_int_equal(clean_shutdown_read("/nonexistent"), STI_END_UNCLEAN);
 }
 
+/* A full disk has left one zero byte. */
+static void test_no_room_for_a_text(void **state)
+{
+    (void)state;
+
+    (void)unlink(file);
+    int fd = open(file, O_WRONLY | O_CREAT | O_CLOEXEC, 0600);
+    assert_int_equal(ftruncate(fd, 1), 0);
+    assert_int_equal(clean_shutdown_read(dir), STI_END_POWER_LOST);
+
+    /* A copy gets the time of the original. */
+    struct statx born;
+    assert_int_equal(futimens(fd, (struct timespec[]){{.tv_sec = 1}, {.tv_sec = 1}}), 0);
+    assert_int_equal(statx(fd, "", AT_EMPTY_PATH, STATX_BTIME, &born), 0);
+    assert_int_equal(clean_shutdown_read(dir),
+                     (born.stx_mask & STATX_BTIME) != 0 ? STI_END_COPIED : STI_END_POWER_LOST);
+    (void)close(fd);
+
+    clean_shutdown_stopped(dir);
+    assert_int_equal(clean_shutdown_read(dir), STI_END_ORDERLY);
+}
+
 /* A text that a power failure undoes would hide that failure. */
 static void test_each_text_is_synced(void **state)
 {
@@ -177,6 +199,7 @@ int main(void)
         cmocka_unit_test(test_a_copy_with_the_same_inode_number),
         cmocka_unit_test(test_another_mode_is_no_copy),
         cmocka_unit_test(test_it_cannot_be_written),
+        cmocka_unit_test(test_no_room_for_a_text),
         cmocka_unit_test(test_each_text_is_synced),
     };
 

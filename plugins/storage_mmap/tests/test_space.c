@@ -6,6 +6,7 @@
 #include "storage_fixture.h"
 
 #include <errno.h>
+#include <sched.h>
 #include <semaphore.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -556,6 +557,49 @@ static void test_a_probe_is_in_progress_only_once_it_has_a_thread(void **state)
     assert_int_equal(ended_while_running, 0);
 }
 
+/* Measure until the reserve has its size. @return the share of groups */
+static uint64_t settled_share(void)
+{
+    const struct seglog_store *store = fx.self;
+
+    (void)space();
+    while (atomic_load(&store->reserve.requests) > 0) {
+        (void)sched_yield();
+    }
+    return space().reserve_bytes;
+}
+
+static void test_the_reserve_covers_a_replay_and_the_groups(void **state)
+{
+    (void)state;
+    enum { LEAST = 1 << 20 };
+    struct seglog_store *store = fx.self;
+
+    told.on = true;
+    told.total = 64 * LEAST;
+    told.free = 32 * LEAST;
+    struct sti_storage_partition *part = partition_with("t", 1);
+
+    for (uint64_t replay = 0; replay < 2 * LEAST; replay += LEAST / 4 - 4096) {
+        seglog_reserve_for_replay(store, replay);
+        assert_int_equal(settled_share(), LEAST / 2);
+        assert_true(disk_reserve_size(store->dir_fd) >= replay + LEAST / 2);
+    }
+
+    seglog_reserve_for_replay(store, 0);
+    assert_int_equal(settled_share(), LEAST / 2);
+    assert_int_equal(disk_reserve_size(store->dir_fd), LEAST);
+
+    /* An instance without partitions must be empty. */
+    assert_int_equal(fx.api->close(part, NULL), STI_OK);
+    assert_int_equal(fixture_remove(&fx, "t"), STI_OK);
+    int dir_fd = dup(store->dir_fd);
+    fixture_stop(&fx);
+    assert_int_equal(disk_reserve_size(dir_fd), 0);
+    (void)close(dir_fd);
+    fixture_start(&fx);
+}
+
 /* Retention would never reach a segment that keeps getting records. */
 static void test_a_segment_from_a_clock_that_was_ahead_is_closed(void **state)
 {
@@ -586,6 +630,8 @@ int main(void)
         cmocka_unit_test_setup_teardown(test_opens_when_nothing_can_be_written, setup, teardown),
         cmocka_unit_test_setup_teardown(test_trims_when_nothing_can_be_written, setup, teardown),
         cmocka_unit_test_setup_teardown(test_a_segment_from_a_clock_that_was_ahead_is_closed, setup,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(test_the_reserve_covers_a_replay_and_the_groups, setup,
                                         teardown),
         cmocka_unit_test_setup_teardown(test_discard_syncs_nothing, setup, teardown),
         cmocka_unit_test_setup_teardown(test_a_roll_takes_the_spare, setup, teardown),
