@@ -27,7 +27,7 @@ TEST_PARTS = {
     "conformance": r"conformance_|test_",
     "chaos-cluster": r"chaos_(cluster|groups|copy)",
     "chaos-lasting": r"chaos_lasting",
-    "chaos-disks": r"chaos_real_disks",
+    "chaos-disks": r"chaos_(real_disks|disk_full)",
     "chaos-node": r"chaos_",
     "cluster": r"cluster_|groups_|upgrade_",
     "security": r"security_",
