@@ -86,7 +86,9 @@ static int write_random(int fd, uint64_t pos, uint64_t len)
 /* Add `len` bytes to a file of `size` bytes. @return 0 or an errno; a part may have been added */
 static int allocate(int fd, uint64_t size, uint64_t len)
 {
-    if (fallocate(fd, 0, (off_t)size, (off_t)len) != 0 && errno != EOPNOTSUPP && errno != ENOSYS) {
+    bool has_failed = fallocate(fd, FALLOC_FL_KEEP_SIZE, (off_t)size, (off_t)len) != 0 &&
+                      errno != EOPNOTSUPP && errno != ENOSYS;
+    if (has_failed || ftruncate(fd, (off_t)(size + len)) != 0) {
         return errno;
     }
 

@@ -3,9 +3,11 @@
 
 #include <errno.h>
 #include <inttypes.h>
+#include <linux/fs.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/ioctl.h>
 #include <unistd.h>
 
 #include "lib/base/xalloc.h"
@@ -52,6 +54,15 @@ int metalog_read_upto(int fd, void *data, size_t len, uint64_t pos, size_t *got)
     }
 
     return 0;
+}
+
+void metalog_write_in_place(int fd)
+{
+    int flags;
+    if (ioctl(fd, FS_IOC_GETFLAGS, &flags) == 0) {
+        flags |= FS_NOCOW_FL;
+        (void)ioctl(fd, FS_IOC_SETFLAGS, &flags);
+    }
 }
 
 const char *metalog_path_tail(const char *path)

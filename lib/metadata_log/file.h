@@ -26,5 +26,8 @@ int metalog_corruption(const char *path, struct sti_err *err, uint64_t pos, cons
 
 /* Return "<a>/<b>", which the caller frees. It is never NULL. */
 char *metalog_path_join(const char *a, const char *b);
+/* Ask btrfs to change the blocks of an empty file in place, so that an overwrite needs no free
+ * space. Other file systems refuse the request. */
+void metalog_write_in_place(int fd);
 
 #endif /* STREAMIT_LIB_METADATA_LOG_FILE_H */

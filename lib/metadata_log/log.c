@@ -128,6 +128,7 @@ int metalog_log_create(struct metalog_log *log, int dir_fd, const char *dir_path
 
     if (error == 0) {
         what = "writing its header";
+        metalog_write_in_place(log->fd);
         error = STI_FAULT("metadata.log.before_header");
     }
 

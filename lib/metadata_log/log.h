@@ -5,9 +5,9 @@
  * one was synced, so only the last frame of the last file can be incomplete.
  *
  * Space is reserved after the end of the file, so that a command can be committed on a full disk.
- * That is not enough for btrfs, which needs a new block to change one, nor for the new file of a
- * note. So the folder also has a reserve of the same size (lib/base/disk_reserve.h). Both survive a
- * stop or a crash. A log belongs to one thread at a time.
+ * But btrfs needs a new block to change one that a snapshot shares, or one of a log that 0.7.0 has
+ * created. So the folder also has a reserve of the same size (lib/base/disk_reserve.h). Both survive
+ * a stop or a crash. A log belongs to one thread at a time.
  *
  * "An I/O status" is STI_E_DISK_FULL, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY or STI_E_IO.
  */

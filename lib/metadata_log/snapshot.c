@@ -1,4 +1,10 @@
-/* snapshot.c -- writes snapshots and notes atomically, and checks them when they are read. */
+/* snapshot.c -- writes snapshots and notes atomically, and checks them when they are read.
+ *
+ * A node must write a note to join its cluster, and must join before it can free any space. So the
+ * temporary file of a note is allocated ahead. On a disk that is nearly full, the two files trade
+ * names, and the next write reuses the older one. That frees nothing for other programs to take.
+ * Only btrfs still needs the reserve, because it cannot overwrite a small file in place.
+ */
 #include "snapshot.h"
 
 #include <errno.h>
@@ -9,6 +15,7 @@
 #include <string.h>
 #include <sys/param.h>
 #include <sys/stat.h>
+#include <sys/statvfs.h>
 #include <unistd.h>
 
 #include "file.h"
@@ -17,7 +24,7 @@
 #include "streamit/engine.h"
 #include "streamit/fault.h"
 
-enum { BUFFER_LEN = 64 * 1024 };
+enum { BUFFER_LEN = 64 * 1024, NEARLY_FULL_BYTES = 16 << 20, JOIN_BYTES = 768 << 10 };
 
 /* A sink that buffers the payload, and computes its checksum. */
 struct writer {
@@ -106,22 +113,32 @@ static int snapshot_fill(struct writer *w, uint64_t index, metalog_fill_fn *fill
     return STI_OK;
 }
 
-static int file_write(int dir_fd, const char *dir_path, const char *name, uint64_t index,
-                      metalog_fill_fn *fill, void *fill_ctx, uint64_t *len, struct sti_err *err)
+/* Give the temporary file its final name. @return 0 or an errno */
+static int file_install(int dir_fd, const char *tmp, const char *name, bool keeps_old)
 {
-    char tmp[STI_METADATA_NOTE_MAX + 16];
+    /* The exchange fails if there is no old file, and on some file systems. */
+    if (keeps_old && renameat2(dir_fd, tmp, dir_fd, name, RENAME_EXCHANGE) == 0) {
+        return 0;
+    }
+    return renameat(dir_fd, tmp, dir_fd, name) == 0 ? 0 : errno;
+}
 
-    /* Write under another name, so that a crash leaves no partial file under the final one. */
-    (void)snprintf(tmp, sizeof tmp, "%s.tmp", name);
+/* Write under the name `tmp`, so that a crash leaves no partial file under the final one.
+ * @param fd  given: that file, open for writing; or -1 with errno set
+ * @param keeps_old  the replaced file gets the name `tmp` */
+static int file_write(int fd, int dir_fd, const char *dir_path, const char *tmp, const char *name,
+                      bool keeps_old, uint64_t index, metalog_fill_fn *fill, void *fill_ctx,
+                      uint64_t *len, struct sti_err *err)
+{
+    int error = fd < 0 ? errno : 0;
     char *path = metalog_path_join(dir_path, name);
     struct writer w = {
-        .fd = -1, .pos = METALOG_SNAPSHOT_HEADER_LEN, .buffer = xmalloc(BUFFER_LEN), .path = path};
+        .fd = fd, .pos = METALOG_SNAPSHOT_HEADER_LEN, .buffer = xmalloc(BUFFER_LEN), .path = path};
     int rc = STI_OK;
     *len = 0;
 
-    w.fd = openat(dir_fd, tmp, O_RDWR | O_CREAT | O_TRUNC | O_CLOEXEC, 0640);
-    if (w.fd < 0) {
-        rc = metalog_io_error(path, err, "creating it", errno);
+    if (fd < 0) {
+        rc = metalog_io_error(path, err, "creating it", error);
         goto free_writer;
     }
 
@@ -129,8 +146,9 @@ static int file_write(int dir_fd, const char *dir_path, const char *name, uint64
     (void)close(w.fd);
     STI_CRASH_POINT("metadata.snapshot.before_rename");
 
-    if (rc == STI_OK && renameat(dir_fd, tmp, dir_fd, name) != 0) {
-        rc = metalog_io_error(path, err, "renaming it", errno);
+    error = rc == STI_OK ? file_install(dir_fd, tmp, name, keeps_old) : 0;
+    if (error != 0) {
+        rc = metalog_io_error(path, err, "renaming it", error);
     }
 
     STI_CRASH_POINT("metadata.snapshot.after_rename");
@@ -231,9 +249,13 @@ close_fd:
 int metalog_snapshot_write(int dir_fd, const char *dir_path, uint64_t index, metalog_fill_fn *fill,
                            void *fill_ctx, uint64_t *len, struct sti_err *err)
 {
-    char name[32];
+    char name[32], tmp[40];
     metalog_snapshot_name(name, index);
-    return file_write(dir_fd, dir_path, name, index, fill, fill_ctx, len, err);
+    (void)snprintf(tmp, sizeof tmp, "%s.tmp", name);
+
+    int fd = openat(dir_fd, tmp, O_RDWR | O_CREAT | O_TRUNC | O_CLOEXEC, 0640);
+    return file_write(fd, dir_fd, dir_path, tmp, name, /* keeps_old */ false, index, fill, fill_ctx,
+                      len, err);
 }
 
 int metalog_snapshot_read(int dir_fd, const char *dir_path, uint64_t index, uint8_t **file,
@@ -257,20 +279,68 @@ static int note_fill(void *ctx, const struct sti_metadata_sink *sink, struct sti
     return sink->write(sink->ctx, note->data, note->len, err);
 }
 
+static bool is_nearly_full(int dir_fd)
+{
+    struct statvfs st;
+    return fstatvfs(dir_fd, &st) == 0 && (uint64_t)st.f_bavail * st.f_frsize < NEARLY_FULL_BYTES;
+}
+
+/* Prepare an older version of a note to be overwritten with `len` bytes. @return false with errno */
+static bool spare_reuse(int dir_fd, int fd, off_t size, off_t len)
+{
+    /* After a crash, the exchange may not be durable yet, and a write of the pages may have failed. */
+    (void)posix_fadvise(fd, 0, 0, POSIX_FADV_DONTNEED);
+    return fsync(dir_fd) == 0 && (size <= len || ftruncate(fd, len) == 0);
+}
+
+/* Open the temporary file of a note, with space for `len` bytes if possible.
+ * @return a descriptor, or -1 with errno set */
+static int spare_open(int dir_fd, const char *tmp, off_t len)
+{
+    int fd = openat(dir_fd, tmp, O_RDWR | O_CREAT | O_CLOEXEC, 0640);
+    if (fd < 0) {
+        return -1;
+    }
+
+    off_t size = lseek(fd, 0, SEEK_END);
+    if (size == 0) {
+        metalog_write_in_place(fd);
+        (void)fallocate(fd, FALLOC_FL_KEEP_SIZE, 0, len);
+    } else if (size < 0 || !spare_reuse(dir_fd, fd, size, len)) {
+        int error = errno;
+        (void)close(fd);
+        errno = error;
+        return -1;
+    }
+    return fd;
+}
+
 int metalog_note_write(int dir_fd, const char *dir_path, const char *name, const void *data,
                        size_t len, struct sti_err *err)
 {
     struct note note = {.data = data, .len = len};
-    char file[STI_METADATA_NOTE_MAX + 8];
+    char file[STI_METADATA_NOTE_MAX + 8], tmp[STI_METADATA_NOTE_MAX + 16];
+    off_t file_len = (off_t)(METALOG_SNAPSHOT_HEADER_LEN + len);
     uint64_t written;
     (void)snprintf(file, sizeof file, "note-%s", name);
+    (void)snprintf(tmp, sizeof tmp, "%s.tmp", file);
 
-    /* A node must write a note to join its cluster, and must join before it can free any space. */
-    struct disk_reserve_use use = {.dir_fd = dir_fd};
+    /* Other notes are written again and again, and must not use up the reserve. */
+    bool is_for_join = strcmp(name, "registration") == 0;
+    struct disk_reserve_use use = {.dir_fd = dir_fd, .kept_bytes = is_for_join ? 0 : JOIN_BYTES};
+    bool keeps_old = is_nearly_full(dir_fd);
     int rc;
     do {
-        rc = file_write(dir_fd, dir_path, file, 0, note_fill, &note, &written, err);
+        rc = file_write(spare_open(dir_fd, tmp, file_len), dir_fd, dir_path, tmp, file, keeps_old,
+                        0, note_fill, &note, &written, err);
     } while (disk_reserve_retry(&use, rc == STI_E_DISK_FULL));
+
+    if (rc == STI_OK && faccessat(dir_fd, tmp, F_OK, 0) != 0) {
+        int fd = spare_open(dir_fd, tmp, file_len);
+        if (fd >= 0) {
+            (void)close(fd);
+        }
+    }
     return rc;
 }
 

@@ -2,7 +2,7 @@
  * (reset).
  *
  * A trim stores the new log start offset and then deletes the segments below it. On a full disk it
- * stores the offset in the name of an empty file. All three may use the reserve (reserve.c).
+ * stores the offset in the name of a file. All three may use the reserve (reserve.c).
  *
  * A truncation first removes the affected segments from the checkpoint, durably. It then deletes
  * the later segments from the end backwards, and shortens the segment that holds the offset. If
@@ -98,8 +98,39 @@ int seglog_start_write_urgently(struct sti_storage_partition *part, int64_t star
     return rc;
 }
 
-/* Store the log start offset in the name of an empty file. On most file systems that needs no free
- * block, so a trim can free space even if the reserve is gone.
+/* True if a trim to `start` deletes the oldest segment. @locks part->write_mu held */
+static bool drops_oldest(const struct sti_storage_partition *part, int64_t start)
+{
+    return part->seg_count > 1 && part->segs[1]->base_offset <= start;
+}
+
+/* A full XFS creates no file, but renames one. So make the marker `name` of the previous marker, or
+ * of the index of a segment that is about to be deleted. @return 0 or an errno */
+static int start_mark_by_rename(struct sti_storage_partition *part, int dir_fd, int64_t start,
+                                const char *name)
+{
+    char old[SEGLOG_NAME_LEN];
+    int rc = ENOSPC;
+
+    pthread_mutex_lock(&part->side_mu); /* excludes an index rebuild */
+    if (drops_oldest(part, start)) {    /* this makes room for the name in the folder */
+        sti_log_name(old, part->segs[0]->base_offset, ".timeindex");
+        (void)unlinkat(dir_fd, old, 0);
+
+        sti_log_name(old, part->segs[0]->base_offset, ".index");
+        rc = renameat(dir_fd, old, dir_fd, name) == 0 ? 0 : ENOSPC;
+    }
+    pthread_mutex_unlock(&part->side_mu);
+
+    if (rc != 0 && part->start_marker >= 0) {
+        sti_log_name(old, part->start_marker, SEGLOG_START_SUFFIX);
+        rc = renameat(dir_fd, old, dir_fd, name) == 0 ? 0 : ENOSPC;
+    }
+    return rc;
+}
+
+/* Store the log start offset in the name of a file. That needs no free block, so a trim can free
+ * space even if the reserve is gone.
  * @return 0 or an errno */
 static int start_mark(struct sti_storage_partition *part, int64_t start)
 {
@@ -107,22 +138,26 @@ static int start_mark(struct sti_storage_partition *part, int64_t start)
 
     sti_log_name(name, start, SEGLOG_START_SUFFIX);
     int dir_fd = seglog_part_dir(part);
-    int fd = -1;
-    if (dir_fd >= 0) {
-        fd = openat(dir_fd, name, O_WRONLY | O_CREAT | O_CLOEXEC, 0640);
+    if (dir_fd < 0) {
+        return errno;
     }
-    int rc = 0;
-    if (fd < 0 || fsync(dir_fd) != 0) {
+
+    int fd = openat(dir_fd, name, O_WRONLY | O_CREAT | O_CLOEXEC, 0640);
+    int rc = fd < 0 ? errno : 0;
+    seglog_fd_close(fd);
+    if (errno_lacks_space(rc) && start_mark_by_rename(part, dir_fd, start, name) == 0) {
+        rc = 0;
+    }
+
+    if (rc == 0 && fsync(dir_fd) != 0) {
         rc = errno;
     }
-    seglog_fd_close(fd);
-
     if (rc == 0) {
         start_unmark(part, dir_fd);
         part->start_marker = start;
     }
 
-    seglog_fd_close(dir_fd);
+    (void)close(dir_fd);
     return rc;
 }
 
@@ -155,10 +190,30 @@ static int move_start(struct sti_storage_partition *part, int64_t new_start, str
     return STI_OK;
 }
 
+/* Another program may take what the reserve releases. So a trim that frees less than this, as in
+ * each of many small partitions, leaves the share of replays and deletions. */
+enum { WORTH_BYTES = 1 << 20 };
+
+/* @locks part->write_mu held */
+static struct disk_reserve_use reserve_for_trim(const struct sti_storage_partition *part,
+                                                int64_t start)
+{
+    uint64_t freed = 0;
+
+    for (uint32_t i = 0; i < part->seg_count && seglog_segment_end(part, i) <= start; i++) {
+        freed += part->segs[i]->size;
+    }
+
+    bool is_worth = freed >= WORTH_BYTES || drops_oldest(part, start);
+    return seglog_reserve_use(part->store, is_worth ? SEGLOG_TO_FREE : SEGLOG_TO_CONTINUE);
+}
+
 /* Close the active segment, all of whose records are trimmed. After a failure it stays. */
 static void close_trimmed(struct sti_storage_partition *part)
 {
-    struct disk_reserve_use use = seglog_reserve_use(part->store, SEGLOG_TO_FREE);
+    enum seglog_need need =
+        seglog_segment_active(part)->size >= WORTH_BYTES ? SEGLOG_TO_FREE : SEGLOG_TO_CONTINUE;
+    struct disk_reserve_use use = seglog_reserve_use(part->store, need);
     int rc;
 
     do {
@@ -212,10 +267,10 @@ static int trim_locked(struct sti_storage_partition *part, int64_t new_start, st
 
 int seglog_trim(struct sti_storage_partition *part, int64_t new_start, struct sti_err *err)
 {
-    struct disk_reserve_use use = seglog_reserve_use(part->store, SEGLOG_TO_FREE);
     int rc;
 
     pthread_mutex_lock(&part->write_mu);
+    struct disk_reserve_use use = reserve_for_trim(part, new_start);
     do {
         rc = trim_locked(part, new_start, err);
     } while (seglog_reserve_retry(part->store, &use, rc));

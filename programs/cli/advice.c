@@ -2,7 +2,8 @@
 #include "advice.h"
 
 static const char free_disk[] =
-    "Enlarge the disk or its quota, or lower retention.ms or retention.bytes of large topics. "
+    "Enlarge the disk or its quota, delete other files if inodes are scarce, or lower retention.ms "
+    "or retention.bytes of large topics. "
     "Tiered topics "
     "free their space as soon as they can upload. If nothing is freed, end old transactions with "
     "`streamit transaction abort`, and set min.insync.replicas=1 on topics that are below it, "
@@ -103,6 +104,7 @@ const struct advice advice[] = {
     {"restart_needed", true, "The node does not run as its configuration says.",
      "Restart the node, or undo the changes and run `streamit reload`."},
     {"disk_full", true, "The node refuses records.", free_disk},
+    {"disk", true, "Topics cannot be created until space is freed.", free_disk},
     {"below_min_insync", true, "These partitions refuse records that are sent with acks=quorum.",
      "First fix partitions without a leader, if any. Start the nodes that are down, or wait "
      "until their replicas have caught up."},

@@ -5,6 +5,7 @@ that refuses writes says why.
 The other program fills the disk again before every step, so no step can live on what an earlier one has freed."""
 
 import errno
+import glob
 import os
 import unittest
 
@@ -25,6 +26,14 @@ class FullDisk(DiskTest):
     def start(self, mib=256, sets=()):
         self.make_disk(self.KIND, mib)
         return self.node_on_disk(sets).start()
+
+    def start_cluster(self):
+        self.make_disk(self.KIND, 256)
+        cluster = self.cluster()
+        for node in self.nodes:
+            node.data_dir = os.path.join(self.mount, f"data{node.id}")
+        cluster.start().wait_voters()
+        return cluster
 
     def reserve(self, node):
         path = os.path.join(node.data_dir, "storage_mmap", "reserve")
@@ -81,6 +90,31 @@ class NoFreeByte:
         harness.until("room", lambda: self.level(node) == 0)
         self.produce(node, "kept", b"more\n")
         self.assertEqual(self.consume(node, "kept"), data + b"more\n")
+
+    def test_a_cluster_is_freed_without_the_reserves(self):
+        """A program that keeps writing has taken all that the reserves have released."""
+        cluster = self.start_cluster()
+        self.cli(cluster.servers, "topic", "create", "t", "--config", "segment.bytes=65536")
+        self.cli(cluster.servers, "produce", "t", "--batch-bytes", 30000, data=lines(300))
+        cluster.wait_in_sync("t")
+        for node in self.nodes:
+            self.wait_reserve(node)
+
+        spent = "storage_mmap" if self.KIND == "btrfs" else "*"  # btrfs needs a block to write a note
+        for before in 100, 200:
+            for node in self.nodes:
+                self.assertEqual(node.stop(), 0)
+            for path in glob.glob(os.path.join(self.mount, "data*", spent, "reserve")):
+                os.truncate(path, 0)
+            self.fill("other")
+            cluster.start().wait_formed()
+            cluster.wait_in_sync("t")
+
+            self.fill("other")
+            oldest = [node.segments("t", 0)[0] for node in self.nodes]
+            self.cli(cluster.servers, "topic", "delete-records", "t", "--before", before)
+            harness.until("the deletion", lambda: not any(map(os.path.exists, oldest)))
+        self.assertEqual(self.consume(cluster.servers, "t"), lines(300)[200 * (LINE + 1) :])
 
     def test_groups_join_and_commit(self):
         """Not even the topic of the offsets exists before the disk is full."""
@@ -143,12 +177,7 @@ class NoFreeByte:
         self.assertLess(after - before, MIB)
 
     def test_a_cluster_starts_and_deletes(self):
-        self.make_disk(self.KIND, 256)
-        cluster = self.cluster()
-        for node in self.nodes:
-            node.data_dir = os.path.join(self.mount, f"data{node.id}")
-        cluster.start().wait_voters()
-
+        cluster = self.start_cluster()
         topics = [f"t{i}" for i in range(ROUNDS // 2)]
         for topic in "kept", *topics:
             self.cli(cluster.servers, "topic", "create", topic)
@@ -199,9 +228,12 @@ class Ext4(NoFreeByte, FullDisk, ClusterCase):
 
         self.fill("other")
         self.ready(node, "groups can neither join nor commit")
-        self.cli(node, "topic", "delete-records", "t", "--before", "end")
+        self.cli(node, "topic", "delete", "t")
+        self.assertFalse(os.path.exists(node.partition_dir("t", 0)))
 
         self.unfill()
+        harness.until("room", lambda: self.level(node) == 0)
+        self.create(node, "t")
         self.wait_reserve(node)
 
 

@@ -44,7 +44,7 @@ int __wrap_fallocate64(int fd, int mode, off_t pos, off_t len)
         errno = ENOSPC;
         return -1;
     }
-    return only_pretends ? ftruncate(fd, pos + len) : __real_fallocate64(fd, mode, pos, len);
+    return only_pretends ? 0 : __real_fallocate64(fd, mode, pos, len);
 }
 
 static int setup(void **state)

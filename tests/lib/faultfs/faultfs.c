@@ -678,12 +678,14 @@ static int rename_any(int from_dir, const char *from, int to_dir, const char *to
         return (int)syscall(SYS_renameat2, from_dir, from, to_dir, to, flags);
     }
 
+    /* Only a plain rename is modelled. Some file systems have no other. */
+    if (flags != 0) {
+        return failed(EINVAL);
+    }
+
     faultfs_lock();
     uint64_t folder = parent_of(full);
     uint64_t target_folder = parent_of(target);
-    if (flags != 0) {
-        faultfs_fail("only a plain rename is modelled", full);
-    }
 
     struct faultfs_record *record = NULL;
     if (fstatat(from_dir, from, &st, AT_SYMLINK_NOFOLLOW) == 0) {
