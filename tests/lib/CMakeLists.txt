@@ -40,7 +40,7 @@ streamit_unit_test(test_virtual_host test_virtual_host.c LINK streamit_virtual_h
 
 # The oracles that check the results of other tests.
 streamit_scripts(oracle record_batch history LABELS unit)
-streamit_scripts(oracle file_systems LABELS chaos release)
+streamit_scripts(oracle file_systems LABELS integration release)
 
 add_library(streamit_explore STATIC explore.c)
 target_link_libraries(streamit_explore PRIVATE streamit_flags lib_base)

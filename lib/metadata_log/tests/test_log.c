@@ -289,13 +289,14 @@ static void test_full_disk_changes_nothing(void **state)
 
     for (size_t partial = 0; partial < 600; partial += 37) {
         fault_partial(partial);
-        fault_set(FAULT_PWRITE, 1, 1, ENOSPC);
+        fault_set(FAULT_PWRITE, 1, -1, ENOSPC);
         assert_int_equal(append(&log, 1, 500, &uncertain), STI_E_DISK_FULL);
         assert_false(uncertain);
         assert_int_equal(log.end_index, 5);
     }
 
-    fault_reset();
+    /* The reserve gives the space for a second attempt. */
+    fault_set(FAULT_PWRITE, 1, 1, ENOSPC);
     assert_int_equal(append(&log, 1, 500, &uncertain), STI_OK);
     metalog_log_close(&log);
     assert_int_equal(replay(f, &log, &model, &err), STI_OK);

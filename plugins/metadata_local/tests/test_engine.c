@@ -513,7 +513,7 @@ static void test_full_disk_changes_nothing(void **state)
     begin();
     assert_int_equal(commit(1), STI_OK);
     fault_partial(100);
-    fault_set(FAULT_PWRITE, 1, 1, ENOSPC);
+    fault_set(FAULT_PWRITE, 1, 2, ENOSPC); /* also with the space of the reserve */
     assert_int_equal(propose(&call, 2), STI_OK);
     assert_int_equal(await(&call), STI_E_DISK_FULL);
     assert_int_equal(fx.model.count, 1);
@@ -682,7 +682,8 @@ static void test_group_that_does_not_fit_is_split(void **state)
         assert_int_equal(propose(&calls[i], i + 1), STI_OK);
     }
 
-    fault_set(FAULT_PWRITE, 1, 2, ENOSPC); /* the group, and the first of them by itself */
+    /* The group, and the first of them by itself, each also with the space of the reserve. */
+    fault_set(FAULT_PWRITE, 1, 4, ENOSPC);
     sem_post(&gate.open);
     assert_int_equal(await(&calls[0]), STI_OK);
     assert_int_equal(await(&calls[1]), STI_E_DISK_FULL);
@@ -742,7 +743,7 @@ static void test_first_log_in_doubt_breaks(void **state)
     (void)state;
     struct sti_err err;
 
-    fault_set(FAULT_FSYNC, 2, 1, EIO); /* the first is the folder above */
+    fault_set(FAULT_FSYNC, 3, 1, EIO); /* after the folder above, and the reserve */
     assert_int_equal(begin_rc(&err), STI_OK);
     assert_true(test_host_wait_logged(fx.th, "metadata_broken", 1) >= 1);
     assert_int_equal(commit(1), STI_E_UNAVAILABLE);
