@@ -6,6 +6,7 @@
 #include <stdlib.h>
 
 #include "lib/base/assert.h"
+#include "lib/base/disk_reserve.h"
 #include "lib/base/xalloc.h"
 #include "lib/metadata_log/snapshot.h"
 #include "store.h"
@@ -555,6 +556,9 @@ int localmeta_engine_note_put(void *self, const char *name, const void *data, si
                               struct sti_err *err)
 {
     struct localmeta_engine *engine = self;
+
+    /* After a full disk, the next command may be far off. */
+    (void)disk_reserve_resize(engine->store.dir_fd, (uint64_t)engine->conf.log_reserve_bytes);
     return metalog_note_write(engine->store.dir_fd, engine->store.path, name, data, len, err);
 }
 

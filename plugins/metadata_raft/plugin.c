@@ -2,6 +2,7 @@
 #include <stdlib.h>
 
 #include "internal.h"
+#include "lib/base/disk_reserve.h"
 #include "streamit/option_row.h"
 
 static bool raft_is_leader(void *self, uint64_t *term, int32_t *leader_id)
@@ -52,7 +53,11 @@ static int raft_note_put(void *self, const char *name, const void *data, size_t 
                          struct sti_err *err)
 {
     struct quorum *quorum = self;
-    return metalog_note_write(quorum->raft_log.dir_fd, quorum->raft_log.path, name, data, len, err);
+    int dir_fd = quorum->raft_log.dir_fd;
+
+    /* After a full disk, the next command may be far off. */
+    (void)disk_reserve_resize(dir_fd, (uint64_t)quorum->conf->log_reserve_bytes);
+    return metalog_note_write(dir_fd, quorum->raft_log.path, name, data, len, err);
 }
 
 static int raft_note_get(void *self, const char *name, void **data, size_t *len,

@@ -116,6 +116,10 @@ class NoFreeByte:
             harness.until("the deletion", lambda: not any(map(os.path.exists, oldest)))
         self.assertEqual(self.consume(cluster.servers, "t"), lines(300)[200 * (LINE + 1) :])
 
+        self.unfill()
+        for node in self.nodes:
+            self.wait_reserve(node)
+
     def test_groups_join_and_commit(self):
         """Not even the topic of the offsets exists before the disk is full."""
         node = self.start()
