@@ -92,7 +92,7 @@ static void health_set(const struct broker_disk *disk, int level, const char *de
 
 static const char *limit_name(const struct broker_disk *disk)
 {
-    switch (disk->limit) {
+    switch (atomic_load(&disk->limit)) {
     case STI_SPACE_INODES:
         return "inodes";
     case STI_SPACE_QUOTA:
@@ -105,7 +105,7 @@ static const char *limit_name(const struct broker_disk *disk)
 /* Say what a disk lacks, if that is not bytes. @return NULL if it is */
 static const char *shortage(const struct broker_disk *disk)
 {
-    switch (disk->limit) {
+    switch (atomic_load(&disk->limit)) {
     case STI_SPACE_INODES:
         return "has too few free inodes (see df -i)";
     case STI_SPACE_QUOTA:
