@@ -13,6 +13,7 @@ set(STREAMIT_TEST_TIMES
   "test_metadata_raft_cluster       210"
   "cluster_tiering_radosgw          200"
   "chaos_real_disks                 200"
+  "chaos_disk_reserve               190"
   "chaos_move_crashes               190"
   "chaos_damage                     160"
   "integration_recover              160"

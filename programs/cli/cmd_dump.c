@@ -10,6 +10,7 @@
 #include <unistd.h>
 
 #include "dump.h"
+#include "lib/base/disk_reserve.h"
 #include "lib/base/xalloc.h"
 
 enum { DEPTH_MAX = 3 };
@@ -171,6 +172,10 @@ static void dump_entry(struct dump *dump, int dir_fd, const char *path, const ch
         kind = "the lock of the data folder";
     } else if (strcmp(name, "last-end") == 0) {
         kind = "how the last node ended";
+    } else if (strcmp(name, DISK_RESERVE_FILE) == 0) {
+        kind = "space for a full disk";
+    } else if (strncmp(name, "note-", strlen("note-")) == 0 && dump_ends_with(name, ".tmp")) {
+        kind = "space for the next version of a note";
     }
     dump_file_begin(dump, &file, path, name, kind, -1);
 }
