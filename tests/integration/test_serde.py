@@ -163,7 +163,7 @@ class Worker(SerdeCase):
 
     def test_its_time_counts_against_a_quota(self):
         self.begin_with_quota()
-        self.store(json.dumps({"a": [0] * 100_000}).encode())
+        self.store(json.dumps({"a": [0] * 25_000}).encode())
 
         def is_refused():
             status, result = self.step(filter="a=1||" * 20 + "a=1")

@@ -22,10 +22,11 @@
 int __real_fstatvfs64(int fd, struct statvfs *st);
 int __wrap_fstatvfs64(int fd, struct statvfs *st);
 
+/* The task of the reserve reads this too. */
 static struct {
-    bool on;
-    uint64_t total, free, reserved, inodes, free_inodes;
-    int error;
+    _Atomic bool on;
+    _Atomic uint64_t total, free, reserved, inodes, free_inodes;
+    _Atomic int error;
 } told;
 
 static sem_t blocked, released;
@@ -77,17 +78,30 @@ static int setup(void **state)
 static int teardown(void **state)
 {
     (void)state;
-    memset(&told, 0, sizeof told);
+    told.on = false;
+    told.error = 0;
     fixture_fini(&fx);
     return 0;
 }
 
+static void wait_for_reserve(void)
+{
+    const struct seglog_store *store = fx.self;
+    while (atomic_load(&store->reserve.requests) > 0) {
+        (void)sched_yield();
+    }
+}
+
+/* Measure, with no other measurement before or after it. */
 static struct sti_storage_space space(void)
 {
     struct sti_storage_space out = {.struct_size = sizeof out};
     struct sti_err err = {0};
+
+    wait_for_reserve();
     assert_int_equal(fx.api->space(fx.self, &out, &err), STI_OK);
     assert_int_equal(out.struct_size, sizeof out);
+    wait_for_reserve();
     return out;
 }
 
@@ -560,12 +574,7 @@ static void test_a_probe_is_in_progress_only_once_it_has_a_thread(void **state)
 /* Measure until the reserve has its size. @return the share of groups */
 static uint64_t settled_share(void)
 {
-    const struct seglog_store *store = fx.self;
-
     (void)space();
-    while (atomic_load(&store->reserve.requests) > 0) {
-        (void)sched_yield();
-    }
     return space().reserve_bytes;
 }
 
