@@ -660,6 +660,19 @@ static bool epoch_is_plausible(struct scan *s, uint32_t i, uint64_t pos,
     return next >= epoch && (epoch >= 0 || next < 0);
 }
 
+/* Put a range of the open segment on the disk. After a failure, also collect its error: Linux keeps
+ * that for the next sync, which would poison the partition again although the disk is healthy. */
+static int rewrite_range(const struct scan *s, uint64_t pos, uint64_t len, bool has_failed)
+{
+    int rc = rewrite_cached(s->fd, pos, len);
+
+    /* The error could also be a new one. */
+    if (rc == 0 && has_failed && fdatasync(s->fd) != 0) {
+        rc = rewrite_cached(s->fd, pos, len);
+    }
+    return rc;
+}
+
 /* Put those bytes of the open segment on the disk that may be only in the page cache. This precedes
  * the scan, which could otherwise accept a page that is evicted before it is compared. */
 static int rewrite_unsynced(struct scan *s, const struct seglog_segment *seg, struct sti_err *err)
@@ -683,7 +696,7 @@ static int rewrite_unsynced(struct scan *s, const struct seglog_segment *seg, st
         struct disk_reserve_use use = seglog_reserve_use(part->store, SEGLOG_TO_FREE);
         int rc;
         do {
-            rc = rewrite_cached(s->fd, pos, end - pos);
+            rc = rewrite_range(s, pos, end - pos, has_failed || s->direct);
             if (rc != 0) {
                 seglog_mark_sync_failed(part->store, part->name); /* it may have left a hole */
                 has_failed = true;

@@ -193,6 +193,18 @@ class ThinDisk(Cases):
     def empty_the_cache(self):
         self.disk.boot()
 
+    def test_a_failed_attempt_to_reopen_leaves_no_error_for_the_next_sync(self):
+        node = self.begin(self.node(sets=REOPENS), {"flush.policy": "interval", "flush.interval.ms": "1"})
+        with self.failing(SEGMENTS):
+            if not self.produce(node, os.urandom(LARGE)):
+                self.skipTest("the file system has refused the append itself")
+            node.wait_log("partition_offline")
+        if self.is_broken():
+            self.skipTest("the file system needs a new mount, which is like a power failure")
+
+        self.go_on(node)
+        self.assertEqual(len(node.events("partition_poisoned", component="broker")), 1)
+
 
 class Ext4(ThinDisk, cluster.ClusterCase):
     KIND = "ext4"
