@@ -2,12 +2,19 @@
 # libFuzzer program. `ninja fuzzers` builds them all; tests/fuzz/run.sh runs them.
 add_custom_target(fuzzers)
 
+add_library(fuzz_common OBJECT folder.c plugin.c)
+target_link_libraries(fuzz_common PRIVATE streamit_flags lib_limits lib_base)
+if(NOT STREAMIT_FUZZ)
+  target_sources(fuzz_common PRIVATE replay.c)
+endif()
+
+
 # WORLD: it runs a plugin, in a world of its own (world.c).
 function(streamit_fuzzer name)
   cmake_parse_arguments(ARG "WORLD" "" "SOURCES;LINK;INCLUDE" ${ARGN})
   set(corpus "${CMAKE_CURRENT_SOURCE_DIR}/corpus/${name}")
-  add_executable(fuzz_${name} fuzz_${name}.c folder.c plugin.c ${ARG_SOURCES})
-  target_link_libraries(fuzz_${name} PRIVATE streamit_flags ${ARG_LINK} lib_limits lib_base)
+  add_executable(fuzz_${name} fuzz_${name}.c ${ARG_SOURCES})
+  target_link_libraries(fuzz_${name} PRIVATE fuzz_common streamit_flags ${ARG_LINK} lib_limits lib_base)
   target_include_directories(fuzz_${name} PRIVATE "${CMAKE_CURRENT_SOURCE_DIR}" ${ARG_INCLUDE})
   set_target_properties(fuzz_${name} PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}")
   add_dependencies(fuzzers fuzz_${name})
@@ -21,7 +28,6 @@ function(streamit_fuzzer name)
   if(STREAMIT_FUZZ)
     target_link_options(fuzz_${name} PRIVATE -fsanitize=fuzzer)
   else()
-    target_sources(fuzz_${name} PRIVATE replay.c)
     streamit_test(fuzz_${name}_corpus LABELS unit one_thread COMMAND fuzz_${name} "${corpus}")
   endif()
 endfunction()
@@ -29,25 +35,16 @@ endfunction()
 streamit_fuzzer(batch LINK streamit_batch)
 streamit_fuzzer(files SOURCES "${PROJECT_SOURCE_DIR}/broker/partition/producers/producer_state.c" LINK streamit_batch
   INCLUDE "${PROJECT_SOURCE_DIR}")
-streamit_fuzzer(groups SOURCES "${PROJECT_SOURCE_DIR}/broker/groups/state/memory.c" "${PROJECT_SOURCE_DIR}/broker/groups/state/pattern.c"
-  "${PROJECT_SOURCE_DIR}/broker/groups/state/member_index.c" "${PROJECT_SOURCE_DIR}/broker/groups/state/topics.c"
-  "${PROJECT_SOURCE_DIR}/broker/groups/state/group.c" "${PROJECT_SOURCE_DIR}/broker/groups/state/records.c"
-  "${PROJECT_SOURCE_DIR}/broker/groups/state/classic.c" "${PROJECT_SOURCE_DIR}/broker/groups/state/classic_records.c"
-  "${PROJECT_SOURCE_DIR}/broker/groups/state/record_writer.c" "${PROJECT_SOURCE_DIR}/broker/groups/state/queue.c"
-  "${PROJECT_SOURCE_DIR}/broker/groups/state/mixed.c" "${PROJECT_SOURCE_DIR}/broker/groups/state/consumer_protocol.c"
-  LINK streamit_batch INCLUDE "${PROJECT_SOURCE_DIR}")
+streamit_fuzzer(groups LINK streamit_broker INCLUDE "${PROJECT_SOURCE_DIR}")
 streamit_fuzzer(replica WORLD SOURCES "${PROJECT_SOURCE_DIR}/plugins/replication_isr/plugin.c" LINK replication_isr_code
   INCLUDE "${PROJECT_SOURCE_DIR}/plugins/replication_isr")
 streamit_fuzzer(storage WORLD LINK storage_mmap_tested streamit_batch)
 streamit_fuzzer(metadata WORLD SOURCES "${PROJECT_SOURCE_DIR}/plugins/metadata_local/plugin.c" LINK metadata_local_code
   INCLUDE "${PROJECT_SOURCE_DIR}/plugins/metadata_local")
-file(GLOB auth_sources "${PROJECT_SOURCE_DIR}/plugins/auth_acl/plugin.c" "${PROJECT_SOURCE_DIR}/broker/catalog/*.c")
-streamit_fuzzer(auth WORLD SOURCES ${auth_sources} LINK auth_acl_code streamit_proto_internal
+streamit_fuzzer(auth WORLD SOURCES "${PROJECT_SOURCE_DIR}/plugins/auth_acl/plugin.c" LINK auth_acl_code streamit_broker
   INCLUDE "${PROJECT_SOURCE_DIR}/plugins/auth_acl" "${PROJECT_SOURCE_DIR}")
-file(GLOB catalog_sources "${PROJECT_SOURCE_DIR}/broker/catalog/*.c")
-streamit_fuzzer(group_settings SOURCES ${catalog_sources} LINK streamit_proto_internal streamit_batch INCLUDE "${PROJECT_SOURCE_DIR}")
-streamit_fuzzer(tiering SOURCES ${catalog_sources} "${PROJECT_SOURCE_DIR}/broker/tiering/format.c"
-  "${PROJECT_SOURCE_DIR}/broker/partition/remote/remote_frame.c" LINK streamit_proto_internal streamit_batch INCLUDE "${PROJECT_SOURCE_DIR}")
+streamit_fuzzer(group_settings LINK streamit_broker INCLUDE "${PROJECT_SOURCE_DIR}")
+streamit_fuzzer(tiering LINK streamit_broker INCLUDE "${PROJECT_SOURCE_DIR}")
 if(NOT auth_oidc IN_LIST STREAMIT_LEFT_OUT)
   streamit_fuzzer(oidc SOURCES "${PROJECT_SOURCE_DIR}/plugins/transport_kafka/oauthbearer.c"
     LINK auth_oidc_code INCLUDE "${PROJECT_SOURCE_DIR}/plugins/auth_oidc" "${PROJECT_SOURCE_DIR}/plugins/transport_kafka")
