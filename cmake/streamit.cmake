@@ -67,6 +67,12 @@ foreach(pair "ASAN;address" "UBSAN;undefined" "TSAN;thread")
     set(STREAMIT_SANITIZED ON)
   endif()
 endforeach()
+if(STREAMIT_ASAN AND STREAMIT_UBSAN)
+  # Undefined behavior traps, and AddressSanitizer reports the line. UBSan's messages would add megabytes that each
+  # process relocates at its start and scans for leaks at its end. To get the message, build with STREAMIT_UBSAN alone.
+  add_compile_options(-fsanitize-trap=undefined)
+  add_link_options(-fsanitize-trap=undefined)
+endif()
 if(STREAMIT_FUZZ)
   # Without the depth of the stack, which is another on every machine: the same seed shall lead to the same inputs.
   add_compile_options(-fsanitize=fuzzer-no-link,address,undefined -fno-sanitize-recover=all -fno-sanitize-coverage=stack-depth)

@@ -15,9 +15,11 @@ if(STREAMIT_ASAN)
   # The sanitizers of GCC 12 and clang 14 guess where the thread-local block of a loaded library is. The guess is wrong
   # if the block begins 16 bytes into a page, and the leak check then crashes at exit. Without the guess, the check
   # still scans these blocks.
+  set(options detect_leaks=1:abort_on_error=0:halt_on_error=1:detect_stack_use_after_return=0:quarantine_size_mb=64)
+  string(APPEND options :handle_sigill=1:handle_sigtrap=1) # the traps of UBSan
   list(APPEND STREAMIT_TEST_ENVIRONMENT
     "LSAN_OPTIONS=suppressions=${PROJECT_SOURCE_DIR}/tests/lib/lsan.supp:print_suppressions=0:intercept_tls_get_addr=0"
-    ASAN_OPTIONS=detect_leaks=1:abort_on_error=0:halt_on_error=1:detect_stack_use_after_return=0:quarantine_size_mb=64)
+    ASAN_OPTIONS=${options})
 endif()
 if(STREAMIT_COVERAGE)
   # A process that runs as another user or under a limit cannot write its counters, and must not say so in its log.
