@@ -180,11 +180,12 @@ bool secret_is_reference(const char *text)
 int secret_resolve(apr_pool_t *pool, const struct sti_option *opt, const char *where,
                    const char *text, const char **out, struct sti_err *err)
 {
-    const char *value = text, *why = "the environment variable is not set";
+    const char *value = text, *path = "", *why = "the environment variable is not set";
     char *content = NULL;
 
     if (strncmp(text, file, strlen(file)) == 0) {
-        why = file_read(text + strlen(file), &content);
+        path = text + strlen(file);
+        why = file_read(path, &content);
         value = content;
     } else if (strncmp(text, env, strlen(env)) == 0) {
         value = getenv(text + strlen(env));
@@ -196,7 +197,11 @@ int secret_resolve(apr_pool_t *pool, const struct sti_option *opt, const char *w
     }
 
     bool safe = value == text || (opt->flags & STI_OPT_SECRET) != 0 || remember(value, text);
-    *out = apr_pstrdup(pool, value);
+
+    /* streamit/option_file.h finds the path behind the value. */
+    char *copy = apr_palloc(pool, strlen(value) + 1 + strlen(path) + 1);
+    (void)stpcpy(stpcpy(copy, value) + 1, path);
+    *out = copy;
     apr_pool_cleanup_register(pool, *out, wipe, apr_pool_cleanup_null);
     secret_free(content);
     return safe ? STI_OK : sti_err_set(err, STI_E_CONFIG, "%s: out of memory", where);
