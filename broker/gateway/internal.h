@@ -122,7 +122,7 @@ struct gateway_subscription {
     bool is_confirmed;      /* `subscribed` has run */
     bool is_removed;        /* it is freed when no callback uses it */
     int32_t position_count;
-    int32_t unknown_count;           /* positions whose offset is STI_FROM_END */
+    int32_t unknown_count;           /* positions whose offset is STI_FROM_END, or that search */
     uint8_t topic_id[16];            /* of the positions, unless it has a pattern */
     struct gateway_member *member;   /* NULL unless a group assigns its partitions */
     struct gateway_pattern *pattern; /* NULL unless `topic` is an expression */
@@ -154,6 +154,15 @@ struct gateway_pattern {
     struct catalog_cursor cursor;
 };
 
+/* The search of a position for its first offset; see last.c. */
+struct gateway_search {
+    int64_t log_start;
+    int64_t from, to; /* the window, without `to` */
+    int64_t wanted;   /* records that the later windows have lacked; 0: there is no search */
+    int64_t count;    /* records from `from` to the position */
+    int64_t surplus;  /* 0, or how many records the window has before the wanted ones */
+};
+
 /* How far a subscription has read one partition. */
 struct gateway_position {
     struct list_node node;    /* in client->positions */
@@ -173,6 +182,7 @@ struct gateway_position {
     bool must_read;     /* even if the tail shows nothing new */
     struct gateway_backoff backoff;
     struct gateway_sync_target target;
+    struct gateway_search search;
 
     /* Only if a group has assigned the partition. */
     struct sti_gateway_partition *assignment;
@@ -180,6 +190,11 @@ struct gateway_position {
     bool may_be_deleted; /* the tail has seen a later log start, so read even during a pause */
     int failure;         /* the permanent error of the last read, or STI_OK */
 };
+
+static inline bool gateway_is_searching(const struct gateway_position *position)
+{
+    return position->search.wanted > 0;
+}
 
 /* Wait about twice as long as the last time, and at least `least_ms`. Only in a poll. */
 static inline void gateway_back_off(const struct sti_gateway_client *client,
@@ -304,6 +319,8 @@ struct gateway_position *gateway_position_new(struct sti_gateway_client *client,
                                               struct gateway_subscription *subscription,
                                               const char *topic, const uint8_t topic_id[16],
                                               int32_t partition, int64_t from, struct sti_err *err);
+/* Note that a position from STI_FROM_END has its first offset now. */
+void gateway_position_found(struct gateway_position *position);
 /* Stop reading it. No callback may be running for one of its records. */
 void gateway_position_free(struct gateway_position *position);
 
@@ -351,6 +368,20 @@ void gateway_group_skip(struct gateway_position *position, int64_t log_start);
 void gateway_reads_poll(struct sti_gateway_client *client);
 /* Let the read of a position, if any, end without it. */
 void gateway_read_abandon(struct gateway_position *position);
+
+/* ---- last.c --------------------------------------------------------------------------------- */
+
+/* Begin a search if a position, which is `last` offsets before `end`, needs one. @return true if so */
+bool gateway_last_begin(struct gateway_position *position, int64_t log_start, int64_t end);
+/* Count the next batch, which is visible. @return false if each of its records must be counted */
+bool gateway_last_count_batch(struct gateway_position *position,
+                              const struct sti_batch_header *header);
+/* Count the next record, and move the position. */
+void gateway_last_count_record(struct gateway_position *position, int64_t offset);
+/* True if the position searches, and needs no further record of its read. */
+bool gateway_last_has_counted(const struct gateway_position *position);
+/* Go on after a read that has succeeded. @return true if the position has jumped */
+bool gateway_last_continue(struct gateway_position *position, const struct forward_result *result);
 
 /* ---- sync.c --------------------------------------------------------------------------------- */
 

@@ -179,7 +179,9 @@ static bool batch_begin(struct gateway_read *read)
 
     size_t aborted_count;
     const struct sti_aborted *aborted = sti_fetch_aborted(&forward->read, &aborted_count);
-    if (!sti_batch_is_visible(&header, aborted, aborted_count)) {
+    if (!sti_batch_is_visible(&header, aborted, aborted_count) ||
+        (gateway_is_searching(read->position) &&
+         gateway_last_count_batch(read->position, &header))) {
         batch_end(read, &header);
         return true;
     }
@@ -214,7 +216,9 @@ static uint64_t record_deliver(struct gateway_read *read)
     }
 
     uint64_t len = (uint64_t)record.key_len + record.value_len + record.headers_len;
-    if (record.offset >= position->offset && position->assignment != NULL) {
+    if (record.offset >= position->offset && gateway_is_searching(position)) {
+        gateway_last_count_record(position, record.offset);
+    } else if (record.offset >= position->offset && position->assignment != NULL) {
         sti_usage_add(client->usage, STI_USAGE_BYTES_OUT, len);
         gateway_group_offer(position, &record, read->records.header.leader_epoch);
     } else if (record.offset >= position->offset) {
@@ -248,8 +252,8 @@ static void position_begin(struct gateway_position *position, const struct forwa
 
     bool has_epoch = subscription->is_followed && position->offset == result->end;
     position->last_epoch = has_epoch ? forward_end_epoch(forward) : -1;
-    if (--subscription->unknown_count == 0) {
-        gateway_wake(position->client); /* for `subscribed` */
+    if (!gateway_last_begin(position, start, result->end)) {
+        gateway_position_found(position);
     }
 }
 
@@ -303,14 +307,16 @@ static void read_end(struct gateway_read *read)
     int64_t skipped_to = position->skipped_to;
 
     int rc = position_update(position, &read->forward);
+    bool has_jumped = gateway_is_searching(position) && rc == STI_OK &&
+                      !forward_finds(&read->forward) && gateway_last_continue(position, result);
     gateway_sync_note_result(position, &read->forward, rc);
 
     const struct sti_gateway_callbacks *callbacks = &read->client->callbacks;
     if (rc == STI_OK && position->subscription->is_followed && position->offset >= 0 &&
-        callbacks->advanced != NULL) {
+        !gateway_is_searching(position) && callbacks->advanced != NULL) {
         callbacks->advanced(read->client->user, position->subscription->tag, position->partition,
                             position->offset, position->last_epoch,
-                            position->skipped_to != skipped_to);
+                            position->skipped_to > skipped_to);
     }
 
     /* One partition does not end a group's subscription, and the next check drops a forbidden topic
@@ -336,7 +342,7 @@ static void read_end(struct gateway_read *read)
     /* A new leader may have less to show than the tail has seen. */
     bool expects_more = position->must_read || position->offset < read->expected_end;
     bool has_found_end = forward_finds(&read->forward) && rc == STI_OK && result->end >= 0;
-    if (position->offset == read->offset && expects_more && !has_found_end) {
+    if (position->offset == read->offset && expects_more && !has_found_end && !has_jumped) {
         gateway_back_off(read->client, &position->backoff, result->retry_after_ms);
     } else {
         position->backoff = (struct gateway_backoff){0};
@@ -372,7 +378,7 @@ static bool read_continue(struct gateway_read *read)
             client->is_closed) {
             return true;
         }
-        if (read->forward.result.status != STI_OK ||
+        if (read->forward.result.status != STI_OK || gateway_last_has_counted(read->position) ||
             (read->slice_count == 0 && read->batches.left == 0)) {
             read_end(read);
             return true;
@@ -452,8 +458,8 @@ static bool position_is_due(struct sti_gateway_client *client, struct gateway_po
         return false;
     }
 
-    bool may_deliver =
-        subscription->is_confirmed && client->paused_us == BROKER_NEVER && !position->is_paused;
+    bool may_deliver = (subscription->is_confirmed || gateway_is_searching(position)) &&
+                       client->paused_us == BROKER_NEVER && !position->is_paused;
     bool has_more = position->must_read || position->offset < gateway_tail_end(position->tail);
     return (needs_end(position) || position->may_be_deleted || (may_deliver && has_more)) &&
            gateway_is_due(client, position->backoff.until_us);

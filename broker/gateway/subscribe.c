@@ -11,8 +11,8 @@
 
 enum {
     SUBSCRIPTIONS_MAX = 256, /* of one client */
-    FOLLOW_FLAGS =
-        STI_FOLLOW_EXACT | STI_FOLLOW_IN_TURN | STI_FOLLOW_SHARED | STI_FOLLOW_QUOTA_SLOWS
+    FOLLOW_FLAGS = STI_FOLLOW_EXACT | STI_FOLLOW_IN_TURN | STI_FOLLOW_SHARED |
+                   STI_FOLLOW_QUOTA_SLOWS | STI_FOLLOW_COUNT_RECORDS
 };
 
 static uint64_t subscription_cost(const struct gateway_subscription *subscription)
@@ -58,11 +58,19 @@ struct gateway_position *gateway_position_new(struct sti_gateway_client *client,
     return position;
 }
 
+void gateway_position_found(struct gateway_position *position)
+{
+    if (--position->subscription->unknown_count == 0) {
+        gateway_wake(position->client); /* for `subscribed` */
+    }
+}
+
 void gateway_position_free(struct gateway_position *position)
 {
     position->subscription->only = NULL;
     position->subscription->position_count--;
-    position->subscription->unknown_count -= position->offset == STI_FROM_END;
+    position->subscription->unknown_count -=
+        position->offset == STI_FROM_END || gateway_is_searching(position);
 
     gateway_read_abandon(position);
     gateway_tail_leave(position);

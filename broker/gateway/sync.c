@@ -72,7 +72,7 @@ static const struct gateway_position *position_find(struct sti_gateway_client *c
 int64_t gateway_position(struct sti_gateway_client *client, uint64_t tag, int32_t partition)
 {
     const struct gateway_position *position = position_find(client, tag, partition);
-    return position == NULL ? -1 : MAX(position->offset, -1);
+    return position == NULL || gateway_is_searching(position) ? -1 : MAX(position->offset, -1);
 }
 
 /* True if the catalog remembers a deleted topic of this name that a plugin had claimed. */
@@ -107,7 +107,8 @@ static uint64_t served_by(struct gateway_position *position)
 {
     struct gateway_sync_target *target = &position->target;
 
-    if (target->number > target->served && position->offset >= target->end && !target->is_ahead) {
+    if (target->number > target->served && position->offset >= target->end && !target->is_ahead &&
+        !gateway_is_searching(position)) {
         target->served = target->number;
     }
     return target->served;

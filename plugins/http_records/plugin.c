@@ -201,7 +201,7 @@ static int start(void *self, struct sti_err *err)
     if (rc != STI_OK && rc != STI_E_NOT_FOUND) {
         return rc;
     }
-    return host->bind(host->ctx, STI_GATEWAY_ID, NULL, STI_GATEWAY_MAJOR, 2, &plugin->gateway, err);
+    return host->bind(host->ctx, STI_GATEWAY_ID, NULL, STI_GATEWAY_MAJOR, 3, &plugin->gateway, err);
 }
 
 /* The listeners have stopped, so the calls that remain are cancelled, and end soon. */
@@ -232,7 +232,7 @@ static const struct sti_lifecycle life = {
 
 static const struct sti_requirement needs_gateway = {.struct_size = sizeof needs_gateway,
                                                      .major = STI_GATEWAY_MAJOR,
-                                                     .minor = 2,
+                                                     .minor = 3,
                                                      .iface = STI_GATEWAY_ID};
 static const struct sti_requirement needs_serde = {.struct_size = sizeof needs_serde,
                                                    .major = STI_SERDE_MAJOR,

@@ -134,7 +134,7 @@ void records_reader_put_place(struct records_reader *reader)
 
 static uint32_t flags_of(const struct records_query *query)
 {
-    uint32_t flags = records_is_live(query) ? STI_FOLLOW_SHARED : 0;
+    uint32_t flags = STI_FOLLOW_COUNT_RECORDS | (records_is_live(query) ? STI_FOLLOW_SHARED : 0);
 
     if (query->is_stream) {
         return flags | STI_FOLLOW_QUOTA_SLOWS;

@@ -45,7 +45,7 @@ extern "C" {
 
 #define STI_GATEWAY_ID    "streamit.gateway"
 #define STI_GATEWAY_MAJOR 1
-#define STI_GATEWAY_MINOR 2
+#define STI_GATEWAY_MINOR 3
 
 /* A capability of "streamit.transport": its clients use only the gateway, so they never need the
  * address of another node. The listener is not registered, and other nodes need not have it. */
@@ -232,7 +232,7 @@ struct sti_gateway_start {
 
     /* With STI_FROM_END, these move the start of each partition back, but not before its oldest
      * record. `advanced` reports it before `subscribed`. */
-    int64_t last; /* by so many offsets */
+    int64_t last; /* by so many offsets, or records with STI_FOLLOW_COUNT_RECORDS */
     /* Or to the first record at or after a time, which is written as for `streamit consume --from`:
      * "2026-12-18T10:00:00Z", "-15m". NULL: none */
     const char *since;
@@ -254,6 +254,9 @@ struct sti_gateway_start {
 #define STI_FOLLOW_SHARED 0x4u
 /* A quota slows this subscription, also if its client has STI_GATEWAY_QUOTA_FAILS. */
 #define STI_FOLLOW_QUOTA_SLOWS 0x8u
+/* Since 1.3. `last` counts only the records that are delivered: no markers, aborted records or gaps.
+ * To count them, the gateway reads them once more, which also uses the client's quota. */
+#define STI_FOLLOW_COUNT_RECORDS 0x10u
 
 /* Since 1.2. What `describe_partition` returns. The caller sets `struct_size`. */
 struct sti_gateway_assignment {
