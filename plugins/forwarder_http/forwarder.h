@@ -39,6 +39,13 @@ enum hook_stage {
     HOOK_STORING
 };
 
+/* The target with one content of its secret files. Only the strand changes `refs`. */
+struct hook_secrets {
+    struct hook_target target;
+    char *headers, *credentials, *secret; /* NULL: the option is not set */
+    uint32_t refs;
+};
+
 struct hook_source {
     struct sti_sink_partition part;
     struct hook_slot *slot; /* or NULL */
@@ -65,7 +72,8 @@ struct hook_source {
 struct hook_slot {
     struct hook_forwarder *fwd;
     _Atomic enum hook_stage stage;
-    struct hook_source *source; /* NULL after a revocation. Only the strand uses it */
+    struct hook_source *source;   /* NULL after a revocation. Only the strand uses it */
+    struct hook_secrets *secrets; /* of this turn */
 
     /* The records that were taken, which have one epoch. Those before `next` are in the parcel, or
      * do not match the filter. */
@@ -104,15 +112,21 @@ struct hook_sender {
 struct hook_forwarder {
     struct sti_sink sink;
     const struct hook_conf *conf;
-    struct hook_target target;
+    char address[HOOK_ADDRESS_SIZE];
     struct hook_slot *slots;
     size_t slot_count;
+
+    /* secrets.c */
+    struct hook_secrets *secrets; /* for the next turn */
+    uint64_t renewed_us;          /* when their files were read */
+    bool has_stale_secrets;       /* a file was invalid then */
 
     /* sources.c */
     TAILQ_HEAD(, hook_source) queue; /* those that wait for a slot, or for their retry */
     uint64_t delivered_us;           /* the time of the last delivery */
     uint64_t failing_us;             /* 0, or since when no request has succeeded */
     uint64_t probe_us;               /* meanwhile, the earliest time for a retry of any source */
+    bool has_met_tombstone;          /* in a batch */
 
     /* decode.c */
     struct sti_binding serde; /* its vtable is NULL if the node has none */
@@ -129,7 +143,8 @@ struct hook_forwarder {
     struct hook_sender senders[HOOK_SENDERS_MAX];
     size_t sender_count;
     _Atomic bool is_stopping;
-    _Atomic uint64_t quiet_us; /* a Retry-After forbids all requests until then */
+    _Atomic uint64_t quiet_us;  /* a Retry-After forbids all requests until then */
+    _Atomic uint64_t failed_us; /* 0, or when the receiver has last failed */
 };
 
 static inline struct hook_forwarder *hook_of(const struct hook_source *source)
@@ -141,7 +156,7 @@ static inline struct hook_forwarder *hook_of(const struct hook_source *source)
 
 extern const struct sti_sink_callbacks hook_callbacks;
 
-/* Free the records of a slot. */
+/* Free what a slot holds for its turn. */
 void hook_slot_clear(struct hook_slot *slot);
 
 /* ---- trouble.c: decides how a source goes on after a turn ------------------------------------ */
@@ -164,6 +179,17 @@ void hook_trouble_review(struct hook_forwarder *fwd);
 bool hook_source_is_due(struct hook_source *source);
 /* Note that it has got one. */
 void hook_source_begins(struct hook_source *source);
+
+/* ---- secrets.c ------------------------------------------------------------------------------ */
+
+/* Make fwd->secrets match the options and their files. An error leaves it as it is.
+ * @return STI_OK, STI_E_CONFIG */
+int hook_secrets_read(struct hook_forwarder *fwd, struct sti_err *err);
+/* The same for a running forwarder, which logs an error. */
+void hook_secrets_renew(struct hook_forwarder *fwd);
+struct hook_secrets *hook_secrets_ref(struct hook_secrets *secrets);
+/* NULL is allowed. */
+void hook_secrets_unref(struct hook_secrets *secrets);
 
 /* ---- dead_letter.c -------------------------------------------------------------------------- */
 

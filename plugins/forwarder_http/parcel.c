@@ -1,13 +1,12 @@
 /* parcel.c -- see parcel.h.
  *
  * Producers choose keys, values and headers, so none of them may change the structure of a request.
- * A key is percent-encoded, and only a fixed list of record headers is passed on. A value joins a
- * batch only if it is exactly one JSON value, or one line.
+ * A key is percent-encoded, and record headers are passed on only if this file or an option names
+ * them. A value joins a batch only if it is exactly one JSON value, or one line.
  */
 #include "parcel.h"
 
 #include <inttypes.h>
-#include <strings.h>
 
 #include "streamit/json.h"
 
@@ -50,8 +49,8 @@ bool hook_parcel_has_room(const struct hook_parcel *parcel, size_t len)
         return false;
     }
 
-    /* A null takes four bytes, and a separator and a closing bracket one each. */
-    size_t needed = parcel->text.len + (len < 4 ? 4 : len) + 2;
+    /* A separator and a closing bracket take one byte each. */
+    size_t needed = parcel->text.len + len + 2;
     return parcel->text.len == 0 || needed <= (size_t)parcel->conf->batch_bytes_max;
 }
 
@@ -142,9 +141,27 @@ static bool is_json(const uint8_t *value, size_t len)
 
 /* ---- a request for each record -------------------------------------------------------------- */
 
-bool hook_is_named(const char *name, size_t len, const char *wanted)
+static bool is_listed(const struct hook_conf *conf, const char *name, size_t len)
 {
-    return len == strlen(wanted) && strncasecmp(name, wanted, len) == 0;
+    for (size_t i = 0; i < conf->record_headers.count; i++) {
+        if (hook_is_named(name, len, conf->record_headers.items[i])) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Pass on a header of the option record_headers. It may be a signature, so its value is encoded only
+ * if HTTP cannot carry it. */
+static void listed_put(struct hook_parcel *parcel, const char *name, size_t name_len,
+                       const uint8_t *value, size_t len)
+{
+    put(parcel, name, name_len);
+    if (hook_is_header_value(value, len) && value[len - 1] != ' ') {
+        line_put(parcel, ": ", value, len);
+    } else {
+        encoded_value_put(parcel, value, len);
+    }
 }
 
 /* Pass on an attribute of CloudEvents, whose Kafka binding has ce_NAME for HTTP's ce-NAME. */
@@ -181,18 +198,23 @@ static void record_headers_put(struct hook_parcel *parcel, const struct sti_reco
         if (len < 0) {
             continue;
         }
-        attribute_put(parcel, name, name_len, value, (size_t)len);
+
+        /* In HTTP, CloudEvents allows the attribute datacontenttype only as Content-Type. */
+        bool is_data_type = hook_is_named(name, name_len, "ce_datacontenttype");
+        bool is_type = is_data_type ? type == NULL : hook_is_named(name, name_len, "content-type");
+        if (is_type && hook_is_header_value(value, (size_t)len)) {
+            type = value;
+            type_len = (size_t)len;
+        } else if (!is_data_type) {
+            attribute_put(parcel, name, name_len, value, (size_t)len);
+        }
 
         bool is_trace = hook_is_named(name, name_len, "traceparent") ||
                         hook_is_named(name, name_len, "tracestate");
-        if (is_trace && hook_is_header_value(value, (size_t)len) &&
-            !hook_target_has_header(parcel->target, name, name_len)) {
-            put(parcel, name, name_len);
-            line_put(parcel, ": ", value, (size_t)len);
-        } else if (hook_is_named(name, name_len, "content-type") &&
-                   hook_is_header_value(value, (size_t)len)) {
-            type = value;
-            type_len = (size_t)len;
+        if (is_listed(parcel->conf, name, name_len) ||
+            (is_trace && hook_is_header_value(value, (size_t)len) &&
+             !hook_target_has_header(parcel->target, name, name_len))) {
+            listed_put(parcel, name, name_len, value, (size_t)len);
         }
     }
 
@@ -241,17 +263,21 @@ static bool has_line_break(const uint8_t *value, size_t len)
     return memchr(value, '\n', len) != NULL || memchr(value, '\r', len) != NULL;
 }
 
-/* Check a value for a batch. With another content type than JSON, lines may be any text. */
-static bool member_check(struct hook_parcel *parcel, const struct sti_record *record)
+/* Check a value for a batch. With another content type than JSON, lines may be any text.
+ * @param len  in and out: a text loses the end of its line, because the batch adds one */
+static bool member_check(struct hook_parcel *parcel, const uint8_t *value, size_t *len)
 {
     const struct hook_conf *conf = parcel->conf;
     bool is_text = conf->batch == HOOK_BATCH_LINES && conf->content_type != NULL &&
                    strcasestr(conf->content_type, "json") == NULL;
 
-    if (is_text && (record->value == NULL || has_line_break(record->value, record->value_len))) {
-        return refuse(parcel, "its value is null or has a line break, so it is not one line");
+    if (is_text && *len > 0 && value[*len - 1] == '\n') {
+        *len -= *len > 1 && value[*len - 2] == '\r' ? 2 : 1;
     }
-    if (!is_text && record->value != NULL && !is_json(record->value, record->value_len)) {
+    if (is_text && has_line_break(value, *len)) {
+        return refuse(parcel, "its value has a line break, so it is not one line");
+    }
+    if (!is_text && !is_json(value, *len)) {
         return refuse(parcel, "its value is not JSON, so it cannot be in a batch");
     }
     return true;
@@ -259,11 +285,16 @@ static bool member_check(struct hook_parcel *parcel, const struct sti_record *re
 
 static bool member_add(struct hook_parcel *parcel, const struct sti_record *record, bool is_decoded)
 {
-    const uint8_t *value = record->value != NULL ? record->value : (const uint8_t *)"null";
-    size_t len = record->value != NULL ? record->value_len : strlen("null");
+    const uint8_t *value = record->value;
+    size_t len = record->value_len;
     bool is_array = parcel->conf->batch == HOOK_BATCH_ARRAY;
 
-    if (!is_decoded && !member_check(parcel, record)) {
+    /* A batch has no keys, so it cannot say what was deleted. Databases fail on a row `null`. */
+    if (value == NULL) {
+        parcel->has_met_tombstone = true;
+        return true;
+    }
+    if (!is_decoded && !member_check(parcel, value, &len)) {
         return false;
     }
 

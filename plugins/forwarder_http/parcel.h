@@ -39,6 +39,7 @@ struct hook_parcel {
     struct hook_request open;         /* the one that is being written */
     struct sti_sip offsets;           /* the hash of its offsets */
     bool lacks_memory;
+    bool has_met_tombstone; /* and has left it out of its batch */
 
     /* Why the record after the last one can never be sent; or "". */
     char flaw[HOOK_REASON_SIZE];
@@ -63,9 +64,6 @@ bool hook_parcel_has_room(const struct hook_parcel *parcel, size_t len);
 bool hook_parcel_add(struct hook_parcel *parcel, const struct sti_record *record, bool is_decoded);
 /* End a batch. @return false if memory has run out */
 bool hook_parcel_seal(struct hook_parcel *parcel);
-
-/* True if the name of a header is `wanted`, in any case. */
-bool hook_is_named(const char *name, size_t len, const char *wanted);
 
 static inline uint32_t hook_parcel_count(const struct hook_parcel *parcel)
 {

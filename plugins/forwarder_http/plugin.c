@@ -1,5 +1,7 @@
 /* plugin.c -- the options and the descriptor of forwarder_http, which posts records to a URL.
  * README.md has its rules. */
+#include <fnmatch.h>
+
 #include "forwarder.h"
 #include "streamit/option_row.h"
 
@@ -30,6 +32,13 @@ static const struct sti_option *const options[] = {
                    2000, "ms", "How long a batch waits for more records."),
     STI_OPTION_STRING(struct hook_conf, "content_type", content_type, NULL, 1, 255,
                       "Content-Type of all requests (default: chosen by the body)."),
+    STI_OPTION_ROW(
+        struct hook_conf, "record_headers", record_headers, STRINGS,
+        "Record headers that a request passes on, beside ce_*, traceparent and tracestate."),
+    STI_OPTION_ROW(struct hook_conf, "success_statuses", success_statuses, STRINGS,
+                   "Further statuses that mean delivered, such as \"409\" for a duplicate."),
+    STI_OPTION_STRING(struct hook_conf, "failure_text", failure_text, NULL, 1, 255,
+                      "Text in the first KiB of a response's body that makes a success a failure."),
     STI_OPTION_STRING(struct hook_conf, "dead_letter_topic", dead_letter_topic, NULL, 1, 249,
                       "Existing topic for refused records; without it, they stop their partition."),
     STI_OPTION_INT(struct hook_conf, "dead_letters_max", dead_letters_max,
@@ -61,6 +70,16 @@ static int conf_check(const struct hook_conf *conf, struct sti_err *err)
     }
     if (conf->batch == HOOK_BATCH_NONE && conf->batch_wait_ms != BATCH_WAIT_MS) {
         return sti_err_set(err, STI_E_CONFIG, "batch_wait_ms: it needs the option batch");
+    }
+    if (conf->batch != HOOK_BATCH_NONE && conf->record_headers.count > 0) {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "record_headers: a batch has only values, so remove the option batch");
+    }
+    for (size_t i = 0; i < conf->success_statuses.count; i++) {
+        if (fnmatch("[2-4][0-9][0-9]", conf->success_statuses.items[i], 0) != 0) {
+            return sti_err_set(err, STI_E_CONFIG,
+                               "success_statuses: expected statuses from 200 to 499");
+        }
     }
     if (dead == NULL && conf->dead_letters_max != DEAD_LETTERS_MAX) {
         return sti_err_set(err, STI_E_CONFIG,
@@ -94,19 +113,20 @@ static int create(const struct sti_host *host, const void *given, void **self, s
     const struct sti_sink_conf sink_conf = {.struct_size = sizeof sink_conf,
                                             .topics = conf->topics,
                                             .noun = "the receiver",
-                                            .address = fwd->target.address,
+                                            .address = fwd->address,
                                             .dead_letter_topic = conf->dead_letter_topic};
-    rc = hook_target_init(&fwd->target, conf, err);
+    fwd->conf = conf;
+    rc = hook_secrets_read(fwd, err);
     if (rc == STI_OK) {
+        memcpy(fwd->address, fwd->secrets->target.address, sizeof fwd->address);
         rc = sti_sink_init(&fwd->sink, host, &sink_conf, &hook_callbacks, err);
     }
     if (rc != STI_OK) {
-        hook_target_fini(&fwd->target);
+        hook_secrets_unref(fwd->secrets);
         free(fwd);
         return rc;
     }
 
-    fwd->conf = conf;
     fwd->slot_count = (size_t)conf->requests_max;
     fwd->slots = sti_xcalloc(fwd->slot_count, sizeof *fwd->slots);
     for (size_t i = 0; i < fwd->slot_count; i++) {
@@ -154,7 +174,7 @@ static void destroy(void *self)
         hook_slot_clear(&fwd->slots[i]);
     }
     sti_sink_fini(&fwd->sink);
-    hook_target_fini(&fwd->target);
+    hook_secrets_unref(fwd->secrets);
     pthread_cond_destroy(&fwd->call_ended);
     pthread_mutex_destroy(&fwd->mu);
     free(fwd->slots);
@@ -184,7 +204,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .magic = STI_PLUGIN_MAGIC,
     .struct_size = sizeof(struct sti_plugin),
     .abi_major = STI_ABI_MAJOR,
-    .abi_minor = 5,
+    .abi_minor = 6,
     .flags = STI_PLUGIN_LIVE | STI_PLUGIN_RESIDENT,
     .name = "forwarder_http",
     .version = "0.7.0",

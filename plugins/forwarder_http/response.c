@@ -6,6 +6,8 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "streamit/json.h"
+
 enum hook_verdict hook_verdict_of(long status)
 {
     switch (status) {
@@ -37,6 +39,30 @@ enum hook_verdict hook_verdict_of(long status)
     default:
         return HOOK_FAILED;
     }
+}
+
+static bool is_token(const char *text, size_t len, const char *wanted)
+{
+    return len == strlen(wanted) && memcmp(text, wanted, len) == 0;
+}
+
+bool hook_body_has_errors(const char *body, size_t len)
+{
+    struct sti_json_scanner in = {.at = body, .end = body + len};
+    const char *name, *value;
+    size_t name_len, value_len;
+
+    if (!sti_json_take(&in, '{')) {
+        return false;
+    }
+    for (size_t i = 0; sti_json_more(&in, i, '}') && sti_json_name(&in, &name, &name_len) &&
+                       sti_json_value(&in, &value, &value_len);
+         i++) {
+        if (is_token(name, name_len, "\"errors\"")) {
+            return is_token(value, value_len, "true");
+        }
+    }
+    return false;
 }
 
 uint32_t hook_retry_after_s(const char *text, const char *date, int64_t now_s)

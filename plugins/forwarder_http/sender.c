@@ -9,7 +9,7 @@
 
 #include "forwarder.h"
 
-enum { CA_CACHE_S = 60, DOUBLINGS_MAX = 16 };
+enum { CA_CACHE_S = 60, CONNECTION_S_MAX = 60, DOUBLINGS_MAX = 16 };
 
 #define TURN_US            HOOK_SECOND_US
 #define SET(option, value) (curl_easy_setopt(curl, CURLOPT_##option, value) == CURLE_OK)
@@ -46,9 +46,9 @@ static size_t on_body(char *data, size_t one, size_t len, void *arg)
     struct hook_response *response = arg;
     (void)one;
 
-    if (response->body_len < HOOK_EXCERPT_LEN) {
-        memcpy(response->excerpt + response->body_len, data,
-               MIN(len, HOOK_EXCERPT_LEN - response->body_len));
+    if (response->body_len < sizeof response->body) {
+        memcpy(response->body + response->body_len, data,
+               MIN(len, sizeof response->body - response->body_len));
     }
     response->body_len += len;
     return response->body_len > HOOK_RESPONSE_BYTES_MAX ? 0 : len;
@@ -96,10 +96,24 @@ static void timeout_adapt(struct hook_slot *slot, CURLcode code)
     }
 }
 
+/* The age up to which a connection is reused. A balancer or a name server chooses a server only for a
+ * new one, so none may outlast a failure by more than a moment. libcurl counts whole seconds, and
+ * takes 0 for no limit. */
+static long connection_s_max(const struct hook_forwarder *fwd)
+{
+    uint64_t failed_us = fwd->failed_us;
+    if (failed_us == 0) {
+        return CONNECTION_S_MAX;
+    }
+
+    long passed_s = (long)((sti_now_us(fwd->sink.host) - failed_us) / HOOK_SECOND_US);
+    return MIN(MAX(passed_s - 1, 1), CONNECTION_S_MAX);
+}
+
 /* Link the header lines of a request. @return false if it cannot be signed */
 static bool lines_link(struct hook_slot *slot, const struct hook_request *request, char *body)
 {
-    const struct hook_target *target = &slot->fwd->target;
+    const struct hook_target *target = &slot->secrets->target;
     struct hook_transfer *transfer = slot->transfer;
     struct curl_slist *node = transfer->lines;
     char *line = body + request->body_len;
@@ -133,6 +147,7 @@ static bool request_begin(struct hook_slot *slot, const struct hook_request *req
     transfer->is_running = lines_link(slot, request, body) && SET(HTTPHEADER, transfer->lines) &&
                            SET(POSTFIELDSIZE_LARGE, (curl_off_t)request->body_len) &&
                            SET(POSTFIELDS, body) && SET(TIMEOUT_MS, timeout_ms_of(slot, request)) &&
+                           SET(MAXLIFETIME_CONN, connection_s_max(slot->fwd)) &&
                            curl_multi_add_handle(slot->sender->multi, curl) == CURLM_OK;
     return transfer->is_running;
 }
@@ -143,22 +158,29 @@ static void request_end(struct hook_slot *slot)
     slot->transfer->is_running = false;
 }
 
+/* ---- its response --------------------------------------------------------------------------- */
+
+/* @return NULL if the response has no such header. The next call overwrites the result */
+static const char *header_of(const struct hook_slot *slot, const char *name)
+{
+    struct curl_header *header;
+    CURLHcode code = curl_easy_header(slot->transfer->curl, name, 0, CURLH_HEADER, -1, &header);
+    return code == CURLHE_OK ? header->value : NULL;
+}
+
 static void retry_after_obey(struct hook_slot *slot)
 {
     struct hook_forwarder *fwd = slot->fwd;
-    struct curl_header *header;
-    char date[64] = "";
+    const char *text = header_of(slot, "Date");
+    char date[64];
 
-    /* The second call overwrites the result of the first. */
-    if (curl_easy_header(slot->transfer->curl, "Date", 0, CURLH_HEADER, -1, &header) == CURLHE_OK) {
-        (void)snprintf(date, sizeof date, "%s", header->value);
-    }
-    if (curl_easy_header(slot->transfer->curl, "Retry-After", 0, CURLH_HEADER, -1, &header) !=
-        CURLHE_OK) {
+    (void)snprintf(date, sizeof date, "%s", text != NULL ? text : "");
+    text = header_of(slot, "Retry-After");
+    if (text == NULL) {
         return;
     }
 
-    uint32_t wait_s = hook_retry_after_s(header->value, date, sti_now_ms(fwd->sink.host) / 1000);
+    uint32_t wait_s = hook_retry_after_s(text, date, sti_now_ms(fwd->sink.host) / 1000);
     uint64_t quiet_us = sti_now_us(fwd->sink.host) + wait_s * HOOK_SECOND_US;
     slot->response.retry_after_s = wait_s;
 
@@ -168,43 +190,117 @@ static void retry_after_obey(struct hook_slot *slot)
     }
 }
 
-static void response_judge(struct hook_slot *slot, CURLcode code)
+/* The status of the response, or 0 if too little of it has arrived. */
+static long status_of(const struct hook_slot *slot, CURLcode code)
+{
+    const struct hook_response *response = &slot->response;
+    long status = 0;
+
+    (void)curl_easy_getinfo(slot->transfer->curl, CURLINFO_RESPONSE_CODE, &status);
+    if (code == CURLE_OK || response->body_len > HOOK_RESPONSE_BYTES_MAX) {
+        return status; /* it is whole, or we have cut it off */
+    }
+    if (!response->has_head || status < 200) {
+        return 0;
+    }
+
+    /* A refusal needs only its head, because a receiver that has not read the request resets the
+     * connection. A success that breaks off may have had an error to report. But a body without a
+     * length has no other end: many servers close TLS without close_notify, or never close. */
+    bool has_length =
+        header_of(slot, "Content-Length") != NULL || header_of(slot, "Transfer-Encoding") != NULL;
+    return status >= 300 || !has_length ? status : 0;
+}
+
+static bool is_listed_success(const struct hook_conf *conf, long status)
+{
+    for (size_t i = 0; i < conf->success_statuses.count; i++) {
+        if (strtol(conf->success_statuses.items[i], NULL, 10) == status) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* @return what shows that a response with the status of a success is a failure; or NULL */
+static const char *failure_sign_of(const struct hook_slot *slot, bool is_listed)
+{
+    const char *text = slot->fwd->conf->failure_text, *body = slot->response.body;
+    size_t len = MIN(slot->response.body_len, sizeof slot->response.body);
+
+    if (text != NULL && memmem(body, len, text, strlen(text)) != NULL) {
+        return "the text of the option failure_text";
+    }
+    if (is_listed) {
+        return NULL;
+    }
+    if (header_of(slot, "X-ClickHouse-Exception-Code") != NULL) {
+        return "X-ClickHouse-Exception-Code";
+    }
+    return hook_body_has_errors(body, len) ? "\"errors\":true" : NULL;
+}
+
+/* Judge a request that has got no status. */
+static void failure_describe(struct hook_slot *slot, CURLcode code)
 {
     struct hook_response *response = &slot->response;
     const char *error = slot->transfer->error;
-    long status = 0;
+
+    response->status = 0;
+    response->verdict = HOOK_FAILED;
+    error = error[0] != '\0' ? error : curl_easy_strerror(code);
+    if (response->head_len > HOOK_RESPONSE_BYTES_MAX) {
+        error = "the headers of the response exceed 64 KiB";
+    }
+    hook_target_quote(&slot->secrets->target, error, strnlen(error, sizeof response->reason - 1),
+                      response->reason);
+}
+
+static void status_judge(struct hook_slot *slot, long status)
+{
+    struct hook_response *response = &slot->response;
+    bool is_listed = is_listed_success(slot->fwd->conf, status);
+
+    response->status = status;
+    response->verdict = is_listed ? HOOK_DELIVERED : hook_verdict_of(status);
+    if (response->verdict != HOOK_DELIVERED) {
+        (void)snprintf(response->reason, sizeof response->reason, "HTTP status %ld%s", status,
+                       status == 409 ? " (if that means a duplicate, add it to success_statuses)"
+                                     : "");
+        return;
+    }
+
+    /* The cause may be a record or the receiver, so nothing becomes a dead letter. */
+    const char *sign = failure_sign_of(slot, is_listed);
+    if (sign != NULL) {
+        response->status = 500;
+        response->verdict = HOOK_FAILED;
+        (void)snprintf(response->reason, sizeof response->reason, "HTTP status %ld with %s", status,
+                       sign);
+    }
+}
+
+static void response_judge(struct hook_slot *slot, CURLcode code)
+{
+    const struct hook_response *response = &slot->response;
 
     if (code == CURLE_OK && !response->has_head && response->body_len == 0) {
         code = CURLE_PARTIAL_FILE;
     }
 
-    /* A success needs a whole response, unless we have cut its body off. A refusal needs only its
-     * head, because a receiver that has not read the request resets the connection. */
-    (void)curl_easy_getinfo(slot->transfer->curl, CURLINFO_RESPONSE_CODE, &status);
-    if (code != CURLE_OK && response->body_len <= HOOK_RESPONSE_BYTES_MAX &&
-        !(response->has_head && status >= 300)) {
-        status = 0;
-    }
-    response->status = status;
-    response->verdict = hook_verdict_of(status);
-    timeout_adapt(slot, code);
-    if (response->verdict == HOOK_DELIVERED) {
-        return;
-    }
-
+    long status = status_of(slot, code);
     if (status != 0) {
-        (void)snprintf(response->reason, sizeof response->reason, "HTTP status %ld", status);
-    } else if (response->head_len > HOOK_RESPONSE_BYTES_MAX) {
-        (void)snprintf(response->reason, sizeof response->reason,
-                       "the headers of the response exceed 64 KiB");
+        status_judge(slot, status);
     } else {
-        error = error[0] != '\0' ? error : curl_easy_strerror(code);
-        hook_target_quote(&slot->fwd->target, error, strnlen(error, sizeof response->reason - 1),
-                          response->reason);
+        failure_describe(slot, code);
     }
+    timeout_adapt(slot, code);
 
-    if (status != 0 && response->verdict != HOOK_REFUSED) {
-        retry_after_obey(slot);
+    if (response->verdict == HOOK_FAILED || response->verdict == HOOK_MISDIRECTED) {
+        slot->fwd->failed_us = sti_now_us(slot->fwd->sink.host);
+        if (status != 0) {
+            retry_after_obey(slot);
+        }
     }
 }
 
@@ -225,7 +321,7 @@ static void turn_continue(struct hook_slot *slot, uint64_t now_us)
         turn_end(slot);
     } else if (!request_begin(slot, hook_parcel_at(&slot->parcel, index))) {
         slot->transfer->error[0] = '\0';
-        response_judge(slot, CURLE_OUT_OF_MEMORY);
+        failure_describe(slot, CURLE_OUT_OF_MEMORY);
         turn_end(slot);
     }
 }

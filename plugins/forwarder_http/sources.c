@@ -18,6 +18,8 @@ void hook_slot_clear(struct hook_slot *slot)
     hook_parcel_fini(&slot->parcel);
     sti_batch_builder_free(slot->encoded);
     slot->encoded = NULL;
+    hook_secrets_unref(slot->secrets);
+    slot->secrets = NULL;
 }
 
 static void enqueue(struct hook_source *source)
@@ -48,14 +50,20 @@ static struct hook_slot *free_slot_of(struct hook_forwarder *fwd)
 
 static void turn_begin(struct hook_slot *slot, struct hook_source *source)
 {
+    struct hook_forwarder *fwd = slot->fwd;
+
     dequeue(source);
     hook_source_begins(source);
     source->slot = slot;
+    if (fwd->sink.now_us >= fwd->renewed_us + HOOK_SECOND_US) {
+        hook_secrets_renew(fwd);
+    }
 
     slot->source = source;
+    slot->secrets = hook_secrets_ref(fwd->secrets);
     slot->first = slot->last = slot->next = -1;
     slot->is_full = slot->is_cut = false;
-    slot->due_us = slot->fwd->sink.now_us + READ_WAIT_US;
+    slot->due_us = fwd->sink.now_us + READ_WAIT_US;
     slot->decode_err.code = STI_OK;
     slot->warning_bit = 0;
     slot->response = (struct hook_response){0};
@@ -118,7 +126,7 @@ static void parcel_begin(struct hook_slot *slot, int64_t offset, int32_t leader_
         source->records_max = 0;
     }
 
-    hook_parcel_init(&slot->parcel, fwd->conf, &fwd->target,
+    hook_parcel_init(&slot->parcel, fwd->conf, &slot->secrets->target,
                      (struct hook_origin){part->topic, part->topic_id, part->index, leader_epoch});
     slot->parcel.records_max = source->records_max;
     slot->first = slot->next = offset;
@@ -250,6 +258,29 @@ static void turn_settle(struct hook_slot *slot, int64_t next)
     part->sink->gateway->rewind(part->handle);
 }
 
+static void request_fail(struct hook_slot *slot, const struct hook_request *request)
+{
+    /* Some receivers respond to an old token or signature with 400. That is not the record's fault. */
+    hook_secrets_renew(slot->fwd);
+    if (slot->response.verdict == HOOK_REFUSED && slot->secrets != slot->fwd->secrets) {
+        slot->response.verdict = HOOK_FAILED;
+    }
+    hook_source_failed(slot->source, request, &slot->response, slot->leader_epoch);
+}
+
+static void tombstones_report(const struct hook_slot *slot)
+{
+    struct hook_forwarder *fwd = slot->fwd;
+
+    if (slot->parcel.has_met_tombstone && !fwd->has_met_tombstone) {
+        fwd->has_met_tombstone = true;
+        sti_log(
+            fwd->sink.host, STI_LOG_WARN, "forwarder_tombstones_left_out",
+            "a batch has no keys, so tombstones are left out: to send them, set batch = \"none\"",
+            STI_F_STR("topic", slot->parcel.topic));
+    }
+}
+
 static void turn_judge(struct hook_slot *slot)
 {
     const struct hook_parcel *parcel = &slot->parcel;
@@ -257,12 +288,13 @@ static void turn_judge(struct hook_slot *slot)
     int64_t next = slot->next;
 
     deliveries_commit(slot);
+    tombstones_report(slot);
     source->doublings = slot->doublings;
     if (slot->committed_count < hook_parcel_count(parcel)) {
         const struct hook_request *request = hook_parcel_at(parcel, slot->committed_count);
         next = request->first;
         if (slot->response.verdict != HOOK_DELIVERED) {
-            hook_source_failed(source, request, &slot->response, slot->leader_epoch);
+            request_fail(slot, request);
         }
     } else if (parcel->lacks_memory) {
         next = slot->first;
@@ -274,7 +306,7 @@ static void turn_judge(struct hook_slot *slot)
     } else if (slot->decode_err.code != STI_OK) {
         hook_source_postpone(source, slot->decode_err.msg);
     } else {
-        hook_source_clear(source); /* the filter may have left out all records */
+        hook_source_clear(source); /* all records may have been left out */
     }
 
     turn_settle(slot, next);

@@ -132,13 +132,30 @@ bool hook_target_has_header(const struct hook_target *target, const char *name, 
     return false;
 }
 
+bool hook_is_named(const char *name, size_t len, const char *wanted)
+{
+    return len == strlen(wanted) && strncasecmp(name, wanted, len) == 0;
+}
+
+/* True if only the forwarder sets a header. */
+static bool is_reserved(const char *name, size_t len)
+{
+    static const char *const names[] = {"content-length", "transfer-encoding", "content-encoding",
+                                        "content-type",   "connection",        "upgrade",
+                                        "expect"};
+
+    for (size_t i = 0; i < sizeof names / sizeof names[0]; i++) {
+        if (hook_is_named(name, len, names[i])) {
+            return true;
+        }
+    }
+    return strncasecmp(name, "webhook-", strlen("webhook-")) == 0 ||
+           strncasecmp(name, "streamit-", strlen("streamit-")) == 0;
+}
+
 /* @return why a line of the option `headers` is refused, or NULL */
 static const char *header_take(struct hook_target *target, const char *line, size_t len)
 {
-    static const char *const reserved[] = {
-        "content-length:", "transfer-encoding:", "content-encoding:", "connection:", "upgrade:",
-        "expect:",         "webhook-",           "streamit-"};
-
     size_t name_len = strspn(line, NAME_CHARACTERS);
     if (name_len == 0 || line[name_len] != ':') {
         return "is not NAME: VALUE";
@@ -149,13 +166,11 @@ static const char *header_take(struct hook_target *target, const char *line, siz
         return "needs a value of printable ASCII characters";
     }
 
-    if (strncasecmp(line, "content-type:", name_len + 1) == 0) {
+    if (hook_is_named(line, name_len, "content-type")) {
         return "belongs in the option content_type";
     }
-    for (size_t i = 0; i < sizeof reserved / sizeof reserved[0]; i++) {
-        if (strncasecmp(line, reserved[i], strlen(reserved[i])) == 0) {
-            return "has a header that only the forwarder sets";
-        }
+    if (is_reserved(line, name_len)) {
+        return "has a header that only the forwarder sets";
     }
 
     list_add(&target->headers, line, len);
@@ -205,6 +220,23 @@ static int credentials_take(struct hook_target *target, const char *text, struct
     list_add(&target->secrets, colon + 1, strlen(colon + 1));
     free(line);
     return STI_OK;
+}
+
+/* @return why a producer may not set a header, or NULL */
+static const char *record_header_check(const struct hook_target *target, const char *name)
+{
+    size_t len = strlen(name);
+
+    if (len == 0 || strspn(name, NAME_CHARACTERS) != len) {
+        return "is not the name of an HTTP header";
+    }
+    if (is_reserved(name, len) || hook_is_named(name, len, "host")) {
+        return "is a header that only the forwarder sets";
+    }
+    if (hook_target_has_header(target, name, len)) {
+        return "is set by the option headers or credentials too; remove one";
+    }
+    return NULL;
 }
 
 /* ---- signatures ----------------------------------------------------------------------------- */
@@ -304,6 +336,13 @@ int hook_target_init(struct hook_target *target, const struct hook_conf *conf, s
     }
     if (rc == STI_OK && conf->secret != NULL) {
         rc = keys_take(target, conf->secret, err);
+    }
+
+    for (size_t i = 0; rc == STI_OK && i < conf->record_headers.count; i++) {
+        const char *mistake = record_header_check(target, conf->record_headers.items[i]);
+        if (mistake != NULL) {
+            rc = sti_err_set(err, STI_E_CONFIG, "record_headers: item %zu %s", i + 1, mistake);
+        }
     }
     return rc;
 }

@@ -10,22 +10,24 @@
 enum hook_batch { HOOK_BATCH_NONE, HOOK_BATCH_LINES, HOOK_BATCH_ARRAY };
 
 struct hook_conf {
-    const char *url, *topics, *filter, *content_type, *dead_letter_topic;
+    const char *url, *topics, *filter, *content_type, *dead_letter_topic, *failure_text;
     const char *secret, *credentials, *headers, *ca_file;
+    struct sti_option_strings record_headers, success_statuses;
     int32_t batch; /* enum hook_batch */
     bool decodes;
     int64_t batch_bytes_max, batch_wait_ms, dead_letters_max, timeout_ms, requests_max;
 };
 
 enum {
+    HOOK_ADDRESS_SIZE = 160,
     HOOK_KEYS_MAX = 4,
     HOOK_SIGNATURE_SIZE = 32 + 48 * HOOK_KEYS_MAX /* of the whole header */
 };
 
 struct hook_target {
-    char address[160];          /* scheme, host and port: the only part that is ever printed */
-    struct curl_slist *headers; /* that each request has */
-    struct curl_slist *secrets; /* the texts that hook_target_quote hides */
+    char address[HOOK_ADDRESS_SIZE]; /* scheme, host and port: the only part that is ever printed */
+    struct curl_slist *headers;      /* that each request has */
+    struct curl_slist *secrets;      /* the texts that hook_target_quote hides */
     EVP_MAC_CTX *keys[HOOK_KEYS_MAX];
     size_t key_count;
 };
@@ -35,6 +37,8 @@ struct hook_target {
 int hook_target_init(struct hook_target *target, const struct hook_conf *conf, struct sti_err *err);
 void hook_target_fini(struct hook_target *target);
 
+/* True if the name of a header is `wanted`, in any case. */
+bool hook_is_named(const char *name, size_t len, const char *wanted);
 /* True if the options set the header with this name. */
 bool hook_target_has_header(const struct hook_target *target, const char *name, size_t len);
 /* True if a text can be the value of a header as it is. */

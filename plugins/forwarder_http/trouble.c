@@ -149,7 +149,7 @@ static void target_report(struct hook_source *source, const char *reason, const 
 
     (void)snprintf(detail, sizeof detail,
                    "the receiver %.100s does not take the records of %.100s-%d (%.100s): %.150s",
-                   hook_of(source)->target.address, source->part.topic, source->part.index, reason,
+                   hook_of(source)->address, source->part.topic, source->part.index, reason,
                    remedy);
     sti_sink_report_obstacle(&source->part, STI_SINK_TARGET, 0, detail);
 }
@@ -232,8 +232,8 @@ void hook_source_failed(struct hook_source *source, const struct hook_request *r
     }
 
     /* The body may quote a record, so it stays out of the conditions, which /ready shows to all. */
-    hook_target_quote(&fwd->target, response->excerpt, MIN(response->body_len, HOOK_EXCERPT_LEN),
-                      refusal.excerpt);
+    hook_target_quote(&source->slot->secrets->target, response->body,
+                      MIN(response->body_len, HOOK_EXCERPT_LEN), refusal.excerpt);
     if (source->trouble_us == 0) {
         sti_log(fwd->sink.host, STI_LOG_INFO, "forwarder_request_failed", response->reason,
                 STI_F_STR("topic", source->part.topic), STI_F_INT("partition", source->part.index),

@@ -83,7 +83,7 @@ static void options_fuzz(void)
     hook_target_fini(&target);
 }
 
-/* ---- a response: its status, Retry-After and Date -------------------------------------------- */
+/* ---- a response: its status, Retry-After, Date and body -------------------------------------- */
 
 static void response_fuzz(void)
 {
@@ -93,6 +93,8 @@ static void response_fuzz(void)
     FUZZ_EXPECT((verdict == HOOK_DELIVERED) == (status >= 200 && status <= 299));
     FUZZ_EXPECT(verdict != HOOK_REFUSED || (status >= 400 && status <= 499));
     FUZZ_EXPECT(hook_retry_after_s(text_of(fields[1]), fields[2], NOW_S) <= HOOK_RETRY_AFTER_S_MAX);
+    FUZZ_EXPECT(!hook_body_has_errors(text_of(fields[3]), len_of(fields[3])) ||
+                strstr(text_of(fields[3]), "\"errors\"") != NULL);
 }
 
 /* ---- records: each has a key, a value, and the name and value of a header -------------------- */
@@ -155,7 +157,10 @@ static void request_check(const struct hook_parcel *parcel, const struct hook_re
 static void records_fuzz(int32_t batch, const char *content_type)
 {
     const struct hook_conf conf = {
-        .batch = batch, .content_type = content_type, .batch_bytes_max = 1024};
+        .batch = batch,
+        .content_type = content_type,
+        .batch_bytes_max = 1024,
+        .record_headers = {.count = 1, .items = (const char *const[]){"trace", NULL}}};
     const struct hook_target target = {0};
     struct hook_parcel parcel;
     int64_t next = 0;
@@ -167,11 +172,13 @@ static void records_fuzz(int32_t batch, const char *content_type)
 
     for (uint32_t i = 0; i < hook_parcel_count(&parcel); i++) {
         const struct hook_request *request = hook_parcel_at(&parcel, i);
-        FUZZ_EXPECT(request->first == next && request->last + 1 == next + request->record_count);
-        next += request->record_count;
+        int64_t left_out = request->last + 1 - next - request->record_count;
+        FUZZ_EXPECT(request->first >= next &&
+                    (parcel.has_met_tombstone ? left_out >= 0 : left_out == 0));
+        next = request->last + 1;
         request_check(&parcel, request);
     }
-    FUZZ_EXPECT(next > 0 || parcel.flaw[0] != '\0');
+    FUZZ_EXPECT(next > 0 || parcel.has_met_tombstone || parcel.flaw[0] != '\0');
     hook_parcel_fini(&parcel);
 }
 

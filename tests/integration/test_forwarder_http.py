@@ -4,9 +4,13 @@
 import base64
 import itertools
 import json
+import os
 import re
 import shlex
+import socket
+import struct
 import threading
+from pathlib import Path
 
 import certificates
 import harness
@@ -147,10 +151,10 @@ class Requests(ReceiverCase):
             self.reload(batch=batch, dead_letter_topic="dead", secret=SECRET)
             self.receiver.requests.clear()
             self.store(*good, *bad, 7)
-            self.assertEqual(self.receiver.wait_values(4), [{"a": [1, 2]}, None, 12345678901234567890.10, 7])
+            self.assertEqual(self.receiver.wait_values(3), [{"a": [1, 2]}, 12345678901234567890.10, 7])
             first = self.receiver.requests[0]
             self.assertIn(good[2], first.body)
-            self.assertEqual(first.headers["streamit-records"], "3")
+            self.assertEqual(first.headers["streamit-records"], "2")
             self.assertEqual(first.body[:1], b"[" if batch == "array" else b"{")
             self.assertTrue(first.is_signed_with(SECRET))
             self.wait_lags(0)
@@ -158,9 +162,37 @@ class Requests(ReceiverCase):
 
         self.reload(batch="lines", content_type="text/csv", dead_letter_topic="dead")
         self.receiver.requests.clear()
-        self.store(b"a,1", b"b,2", b"c\nd")
-        self.assertEqual(self.receiver.wait_requests(1)[0].body, b"a,1\nb,2\n")
+        self.store(b"a,1", b"b,2\n", None, b"c,3\r\n", b"d\ne")
+        self.assertEqual(self.receiver.wait_requests(1)[0].body, b"a,1\nb,2\nc,3\n")
         self.assertIn("line break", self.dead_letters(9)[-1]["headers"]["__dlq.errors.message"])
+
+        # Tombstones alone make no request. Each instance reports them once.
+        self.store(None, None)
+        self.wait_lags(0)
+        self.assertEqual((len(self.receiver.requests), len(self.host.events("forwarder_tombstones_left_out"))), (1, 3))
+
+    def test_listed_record_headers_and_the_type_of_a_cloud_event(self):
+        self.begin(record_headers=["Event-Kind", "x-sum", "x-name", "x-empty", "traceparent"])
+        listed = {"event-kind": b"paid", "x-sum": b'v1="a b" 5%', "x-name": "é\r\nX-Evil: 1".encode(), "x-empty": b""}
+        own_type = headers(**{"content-type": b"text/csv"})
+        event_type = headers(ce_datacontenttype=b"text/xml; charset=utf-8")
+        self.store(
+            pb.Record(value=b"1", headers=headers(**listed, traceparent=b"00-ab", other=b"x")),
+            *(
+                pb.Record(value=b"1", headers=each)
+                for each in (event_type, own_type + event_type, event_type + own_type)
+            ),
+        )
+
+        first, *events = self.receiver.wait_requests(4)
+        self.assertEqual(
+            [first.headers.get_all(name) for name in (*listed, "traceparent", "other", "x-evil")],
+            [["paid"], ['v1="a b" 5%'], ["%C3%A9%0D%0AX-Evil:%201"], [""], ["00-ab"], None, None],
+        )
+        self.assertEqual(
+            [(event.headers["content-type"], event.headers["ce-datacontenttype"]) for event in events],
+            [("text/xml; charset=utf-8", None), ("text/csv", None), ("text/csv", None)],
+        )
 
     def test_many_partitions_share_few_requests_in_order(self):
         lock, running, most = threading.Lock(), [], []
@@ -278,6 +310,79 @@ class Failures(ReceiverCase):
         self.wait_condition("forwarder_record_refused", r"offset 0 of orders-1.*HTTP status 500.*has taken others")
         self.assertNotIn("forwarder_away", conditions(self.host))
         self.wait_lags(1, 1, 0)
+
+
+class Receivers(ReceiverCase):
+    def test_an_error_behind_a_200_is_retried_and_makes_no_dead_letter(self):
+        answers = [
+            (200, {"X-ClickHouse-Exception-Code": 209}),
+            (200, {}, b'{"took":3,"errors":true,"items":[' + b'{"index":{"status":429}},' * 9000),
+            (200, {}, b'{"ok":false}'),
+            (200, {}, b'{"took":3,"errors":false}'),
+        ]
+        self.receiver.script = lambda request: answers[len(self.receiver.requests) - 1]
+        self.begin(batch="lines", failure_text='"ok":false', dead_letter_topic="dead")
+        self.create("dead")
+        self.store(1)
+        self.wait_lags(0)
+        self.assertEqual(([r.body for r in self.receiver.requests], self.dead_letters(0)), ([b"1\n"] * 4, []))
+        self.assertIn("200 with X-ClickHouse", self.host.wait_log("forwarder_request_failed")["message"])
+
+    def test_a_listed_status_counts_as_delivered(self):
+        self.receiver.script = lambda request: [409, (200, {}, b'{"errors":true}'), 201][request.offset]
+        self.begin()
+        self.store(0, 1, 2)
+        self.wait_condition("forwarder_record_refused", "offset 0 .*409.*success_statuses")
+        self.reload(success_statuses=["409", "200"])
+        self.wait_lags(0)
+
+    def test_a_body_without_a_length_may_end_in_any_way(self):
+        def reset(request):
+            yield b"HTTP/1.1 200 OK\r\n\r\nthanks"
+            request.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            os.close(request.socket.detach())
+
+        self.receiver.script = reset
+        self.begin()
+        self.store(1, 2)
+        self.wait_lags(0)
+        self.assertEqual([request.body for request in self.receiver.requests], [b"1", b"2"])
+
+    def test_no_connection_outlasts_a_failure(self):
+        self.begin()
+        self.store(1)
+        (first,) = self.receiver.wait_requests(1)
+        self.wait_lags(0)
+        self.receiver.script = lambda request: 503 if request.socket is first.socket else 200
+        self.store(2, 3)
+        harness.until("they arrive before a connection's life ends", lambda: 3 in self.receiver.values(), 40)
+        self.assertEqual([request.status for request in self.receiver.requests[:2]], [200, 503])
+
+    def test_renewed_files_are_used_and_an_old_token_makes_no_dead_letter(self):
+        token, secret = Path(self.path("token")), Path(self.path("secret"))
+        token.write_text("Authorization: Bearer monday\n")
+        secret.write_text(SECRET)
+
+        def script(request):
+            if request.headers["Authorization"] == "Bearer tuesday" or request.offset == 0:
+                return 200
+            token.write_text("Authorization: Bearer tuesday\n")
+            secret.write_text(OTHER_SECRET)
+            return 400, {}, b"monday is over"
+
+        self.receiver.script = script
+        self.begin(headers=f"file:{token}", secret=f"file:{secret}", dead_letter_topic="dead")
+        self.create("dead")
+        self.store(0, 1)
+        self.assertEqual((self.receiver.wait_values(2), self.dead_letters(0)), ([0, 1], []))
+        self.assertTrue(self.receiver.requests[-1].is_signed_with(OTHER_SECRET))
+
+        # It looks at the files without a failure too, and keeps the last valid content.
+        token.write_text("Bearer wednesday")
+        harness.until("a warning", lambda: self.store(2) or self.host.events("forwarder_secret_invalid"))
+        self.wait_lags(0)
+        self.assertEqual({r.headers["Authorization"] for r in self.receiver.requests[2:]}, {"Bearer tuesday"})
+        self.assertNotRegex(self.host.log_text(), "monday|tuesday|wednesday")
 
 
 class Outages(ReceiverCase):
@@ -663,6 +768,8 @@ class Operation(ReceiverCase):
         wrong += [("credentials", "hush"), ("ca_file", harness.CONFIG), ("content_type", "a/b\nC: d")]
         wrong += [("topics", "a,b"), ("dead_letter_topic", "orders"), ("dead_letter_topic", "a b"), ("filter", "a >")]
         wrong += [("batch_wait_ms", 5), ("dead_letters_max", 9)]
+        wrong += [("record_headers", [name]) for name in ("a b", "Host", "content-length", "webhook-id")]
+        wrong += [("success_statuses", [status]) for status in ("503", "40", "409x")]
         for option, value in wrong:
             with self.subTest(option=option, value=value):
                 self.configure(**{option: value})

@@ -34,11 +34,12 @@ def plugin(url, topics="orders", name="forwarder_http", **options):
 
 
 class Request:
-    """`status` is that of the response; None while there is none, or if the script has not returned one."""
+    """`status` is that of the response; None while there is none, or if the script has not returned one.
+    `socket` is its connection."""
 
     def __init__(self, path, headers, body):
         self.path, self.headers, self.body = path, headers, body
-        self.time, self.status = time.monotonic(), None
+        self.time, self.status, self.socket = time.monotonic(), None, None
         self.id, self.topic = headers["webhook-id"], headers["streamit-topic"]
         self.partition, self.offset = int(headers["streamit-partition"]), int(headers["streamit-offset"])
 
@@ -74,6 +75,7 @@ class _Handler(http.server.BaseHTTPRequestHandler):
             self.close_connection = True
             return
 
+        request.socket = self.connection
         receiver.requests.append(request)
         answer = receiver.script(request)
         if isinstance(answer, (int, tuple)):
