@@ -74,6 +74,20 @@ static bool is_entered_by_user(const struct httpd_head *head)
            head->origin == NULL;
 }
 
+static bool is_from_origin(const struct httpd_head *head, const char *origin)
+{
+    /* A page that a reverse proxy gives the origin of this port sends no Origin with a GET. */
+    const char *page = head->origin != NULL ? head->origin : head->referer;
+    if (page != NULL) {
+        size_t len = origin_len(page);
+        return len > 0 && strlen(origin) == len && strncasecmp(origin, page, len) == 0;
+    }
+
+    const char *authority = authority_of(origin);
+    return equals(head->fetch_site, "same-origin") && authority != NULL && head->host != NULL &&
+           strcasecmp(authority, head->host) == 0;
+}
+
 enum httpd_sender httpd_sender_of(const struct httpd_head *head,
                                   const struct sti_option_strings *origins)
 {
@@ -81,14 +95,10 @@ enum httpd_sender httpd_sender_of(const struct httpd_head *head,
         return HTTPD_FROM_PROGRAM;
     }
 
-    /* A page that a reverse proxy gives the origin of this port sends no Origin with a GET. */
-    const char *page = head->origin != NULL ? head->origin : head->referer;
-    size_t len = page == NULL ? 0 : origin_len(page);
-
     bool allows_any = false;
     for (size_t i = 0; i < origins->count; i++) {
         const char *origin = origins->items[i];
-        if (len > 0 && strlen(origin) == len && strncasecmp(origin, page, len) == 0) {
+        if (is_from_origin(head, origin)) {
             return HTTPD_FROM_LISTED;
         }
         allows_any |= strcmp(origin, "*") == 0;

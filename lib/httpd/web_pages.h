@@ -3,6 +3,8 @@
  * A page can make a browser send a request to any address. A script or a form can write, and even
  * the GET of an image has effects. So on the port of an API, a browser needs proof of its source:
  * - Origin, or else Referer, names a configured origin. A page cannot forge these.
+ * - Without both, as under Referrer-Policy: no-referrer, Sec-Fetch-Site is "same-origin" and Host is that
+ *   of a configured origin. A page cannot forge these either.
  * - Sec-Fetch-Site is "none": the user has entered the address. Browsers send this header only to
  *   HTTPS and to their own machine. Elsewhere a typed address looks like an image, and is refused.
  *

@@ -185,12 +185,12 @@ static void headers_check(struct http_request *request)
     if (head->refusal != NULL) {
         http_request_refuse(request, (int)httpd_refusal_status(head), "%s", head->refusal);
     } else if (request->sender == HTTPD_FROM_FOREIGN) {
-        http_request_refuse(
-            request, MHD_HTTP_FORBIDDEN,
-            "a web page may use this port only if its origin is in "
-            "plugins.%s.origins. To open an address in a browser, enter it yourself, "
-            "with localhost or HTTPS",
-            listener->host->instance);
+        http_request_refuse(request, MHD_HTTP_FORBIDDEN,
+                            "a web page may use this port only if its origin is in "
+                            "plugins.%s.origins, and it sends Origin or Referer. To open an "
+                            "address in a browser, enter it yourself, "
+                            "with localhost or HTTPS",
+                            listener->host->instance);
     } else if (request->target_error != NULL) {
         http_request_refuse(request, MHD_HTTP_BAD_REQUEST, "%s", request->target_error);
     } else if (head->body_len != HTTPD_CHUNKED &&

@@ -30,6 +30,28 @@ static void test_any_sign_of_a_browser_needs_a_known_host(void **state)
     }
 }
 
+static void test_a_page_without_a_referer_needs_the_same_origin_and_a_listed_host(void **state)
+{
+    const struct sti_option_strings origins = {
+        .count = 1, .items = (const char *const[]){"https://shop.example:8443", NULL}};
+    static const struct httpd_head foreign[] = {
+        {.host = "shop.example:8443", .fetch_site = "same-site"},
+        {.host = "shop.example:8443", .fetch_site = "cross-site"},
+        {.host = "shop.example:8443", .user_agent = "Mozilla/5.0 Gecko"},
+        {.host = "shop.example:8443", .fetch_site = "same-origin", .origin = "null"},
+        {.host = "shop.example:8443", .fetch_site = "same-origin", .referer = "https://other/"},
+        {.host = "shop.example", .fetch_site = "same-origin"},
+        {.host = "rebound.example:8443", .fetch_site = "same-origin"},
+        {.fetch_site = "same-origin"}};
+    const struct httpd_head own = {.host = "Shop.example:8443", .fetch_site = "same-origin"};
+    (void)state;
+
+    assert_int_equal(httpd_sender_of(&own, &origins), HTTPD_FROM_LISTED);
+    for (size_t i = 0; i < sizeof foreign / sizeof *foreign; i++) {
+        assert_int_equal(httpd_sender_of(&foreign[i], &origins), HTTPD_FROM_FOREIGN);
+    }
+}
+
 static void test_a_login_may_pass_a_proxy_that_changes_host(void **state)
 {
     const struct httpd_head post = {.host = "alpha:9090", .origin = "http://proxy.example"};
@@ -56,6 +78,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_any_sign_of_a_browser_needs_a_known_host),
+        cmocka_unit_test(test_a_page_without_a_referer_needs_the_same_origin_and_a_listed_host),
         cmocka_unit_test(test_a_login_may_pass_a_proxy_that_changes_host),
         cmocka_unit_test(test_a_password_does_not_end_at_a_zero)};
     return cmocka_run_group_tests(tests, NULL, NULL);
