@@ -176,7 +176,7 @@ def http_read(stage: Stage, schema: bool = False, search: bool = False) -> float
 
 
 def http_stream(stage: Stage) -> float:
-    topic, mark = stage.full_topic(), b"\ndata: "
+    topic, mark = stage.full_topic(), b'\ndata: {"topic"'
 
     def read_events() -> None:
         response = client.open(f"/topics/{topic}/records?from=beginning", Accept="text/event-stream")

@@ -1,12 +1,16 @@
 /* events.c -- a read as server-sent events (the HTML standard, section 9.2).
  *
- *     id: CURSOR            data: RECORD          event: gone, failure or warning
- *                           id: CURSOR            data: {...}
+ *     data: RECORD          event: cursor         event: gone, failure or warning
+ *     id: CURSOR            data: {}              data: {...}
+ *                           id: CURSOR
  *
  * A browser dispatches each whole event, and reconnects with the last id that it has seen. So every
- * record has the cursor that continues after it. An id without data moves the cursor silently: at
- * the start, and over records that a filter has passed. `gone` has no id, so a page that ignores it
- * gets it again, and never skips records.
+ * record has the cursor that continues after it. `gone` has no id, so a page that ignores it gets it
+ * again, and never skips records.
+ *
+ * The event `cursor` is sent at the start, after records that a filter has passed, and in silence. It
+ * needs its data, or Firefox would ignore its id. It needs its name, because some libraries pass on
+ * every block without one as a record, even a comment.
  *
  * A browser gives up after any status but 200. So a fault that may pass is an event, also before the
  * first record.
@@ -45,6 +49,12 @@ static void id_put(struct records_reader *reader)
     reader->silent_ticks = 0;
 }
 
+static void cursor_event_put(struct records_reader *reader)
+{
+    records_put_text(&reader->text, "event: cursor\ndata: {}\n");
+    id_put(reader);
+}
+
 static void stream_end(struct records_reader *reader)
 {
     records_put_text(&reader->text, "\n\n");
@@ -56,7 +66,7 @@ static void stream_end(struct records_reader *reader)
 static void on_start(struct records_reader *reader)
 {
     stream_begin(reader);
-    id_put(reader);
+    cursor_event_put(reader);
 }
 
 static void on_begin_record(struct records_reader *reader)
@@ -97,7 +107,7 @@ static void on_fail(struct records_reader *reader, const struct sti_err *err)
 
     stream_begin(reader);
     if (reader->has_moved && reader->phase == RECORDS_READING) {
-        id_put(reader);
+        cursor_event_put(reader);
     }
     records_put_text(&reader->text, "event: failure\ndata: {");
     records_put_error(&reader->text, err);
@@ -128,11 +138,8 @@ static void on_expire(struct records_reader *reader)
         return;
     }
 
-    if (reader->has_moved) {
-        id_put(reader);
-    } else if (reader->silent_ticks >= SILENT_TICKS_MAX) {
-        records_put_text(&reader->text, ":\n\n");
-        reader->silent_ticks = 0;
+    if (reader->has_moved || reader->silent_ticks >= SILENT_TICKS_MAX) {
+        cursor_event_put(reader);
     }
 }
 

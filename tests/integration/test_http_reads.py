@@ -53,7 +53,7 @@ class ReadCase(harness.TestCase):
         stream = (client or self.connect()).stream(topic, last_id, **query)
         self.addCleanup(stream.response.close)
         first = stream.block()
-        self.assertTrue(first.id, first)
+        self.assertTrue(first.kind == "cursor" and first.id, first)
         return stream
 
     def produce(self, partition, *records, topic="t"):
@@ -165,6 +165,28 @@ class Pages(ReadCase):
         self.assertEqual(stream.values(2), ["behind", "committed"])
         for query in {}, {"filter": "not nothing"}:
             self.assertEqual(values(self.http.pages("t", cursor=cursor, **query)[0]), ["behind", "committed"])
+
+    def test_last_counts_no_markers_and_no_aborted_records(self):
+        self.start(2)
+        wire = self.enterContext(kafka_wire.Connection(self.server.kafka))
+        producer = kafka_transactions.Producer(wire, "id", False).start()
+        stored = [f"{number} " + "x" * 30000 for number in range(12)]  # more than one read
+        self.produce(0, *stored[:8])
+        self.produce(0, *stored[8:])
+        for number, commits in enumerate((True, False, False, True, True, False, False, False)):
+            producer.write("t", 0, b"%d" % number)
+            if commits:
+                stored.append(str(number))
+            else:
+                producer.write("t", 1, b"aborted")
+            producer.end(commits)
+        producer.wait_ended()
+
+        for first in 0, 3:
+            self.cli(self.server, "topic", "delete-records", "t", "--partition", 0, "--before", first)
+            for last in range(1, 35):
+                self.assertTrue(values(self.http.pages("t", last=last)[0]) == stored[first:][-last:], (first, last))
+        self.assertEqual(self.stream(last=2).values(2), ["3", "4"])
 
     def test_the_most_partitions(self):
         self.start(1)
@@ -315,7 +337,7 @@ class Streams(ReadCase):
         self.start(1)
         stream = self.stream(filter="wanted")
         self.produce(0, "other")
-        self.assertIsNone(next(block for block in iter(stream.block, None) if block.id).kind)
+        self.assertEqual(stream.block().kind, "cursor")
         self.assertEqual(self.http.pages("t", cursor=stream.last_id)[0], [])
 
         self.cli(self.server, "topic", "alter", "t", "--partitions", 2)

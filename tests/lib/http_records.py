@@ -34,7 +34,7 @@ class Stream:
         self.response, self.last_id = response, None
 
     def block(self):
-        """The lines up to an empty one, or None at the end. `kind` is None unless they have data."""
+        """The lines up to an empty one, or None at the end. Each block must be a whole event."""
         fields = {}
         while (line := self.response.readline()) != b"\n":
             if not line:
@@ -44,12 +44,10 @@ class Stream:
             fields[name] = value
 
         self.last_id = fields.get("id", self.last_id)
-        if "data" not in fields:
-            return Event(None, None, fields.get("id"))
         return Event(fields.get("event", "message"), json.loads(fields["data"]), fields.get("id"))
 
     def __iter__(self):
-        return (event for event in iter(self.block, None) if event.kind)
+        return (event for event in iter(self.block, None) if event.kind != "cursor")
 
     def event(self):
         return next(iter(self))

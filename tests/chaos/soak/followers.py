@@ -28,7 +28,7 @@ class EventStream(Http):
         event = self.stream.block()
         if event is None or (event.kind == "failure" and event.json["error_code"] == 503):
             raise Unavailable(event)
-        assert event.kind in (None, "message"), event
+        assert event.kind in ("cursor", "message"), event
         return event
 
 
