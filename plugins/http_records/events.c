@@ -20,7 +20,8 @@
 enum {
     TICK_MS = 1000,
     SILENT_TICKS_MAX = 15, /* proxies close a connection after 30 or 60 s of silence */
-    START_TICKS_MAX = 30
+    START_TICKS_MAX = 30,
+    SMALL_RECORD_LEN = 16 << 10 /* the listener's limit on connections bounds records up to this */
 };
 
 /* All streams tick together, so an idle node wakes up only once a second for them. */
@@ -69,14 +70,34 @@ static void on_start(struct records_reader *reader)
     cursor_event_put(reader);
 }
 
+/* True if the listener may hold so many more bytes for this client, who may never read them. */
+static bool has_memory(const struct records_reader *reader, size_t len)
+{
+    const struct sti_http_request *request = reader->request;
+    struct sti_err err;
+
+    return len <= SMALL_RECORD_LEN || (request->charge(request, len, &err) == STI_OK &&
+                                       request->charge(request, 0, &err) == STI_OK);
+}
+
 static void on_begin_record(struct records_reader *reader)
 {
+    reader->record_pos = reader->text.len;
     records_put_text(&reader->text, "data: ");
 }
 
 static void on_end_record(struct records_reader *reader, int32_t partition,
                           struct sti_gateway_place after)
 {
+    size_t len = reader->text.len - reader->record_pos;
+    if (!has_memory(reader, len)) {
+        reader->text.len = reader->record_pos;
+        reader->refused_len = len;
+        records_reader_rest(reader);
+        return;
+    }
+
+    reader->refused_len = 0;
     records_reader_take(reader, partition, after);
     records_put_text(&reader->text, "\n");
     id_put(reader);
@@ -131,7 +152,8 @@ static void on_expire(struct records_reader *reader)
 
     /* The records of a slow reader wait in the log, and not in memory. */
     reader->blocked_ticks = reader->is_blocked ? reader->blocked_ticks + 1 : 0;
-    if (reader->is_resting || (reader->blocked_ticks > 1 && reader->queue.count > 0)) {
+    bool has_rested = reader->is_resting && has_memory(reader, reader->refused_len);
+    if (has_rested || (reader->blocked_ticks > 1 && reader->queue.count > 0)) {
         records_reader_rewind(reader);
     }
     if (reader->is_blocked || reader->phase == RECORDS_ENDED) {

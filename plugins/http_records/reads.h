@@ -109,7 +109,7 @@ struct records_output {
     /* Optional. The cursor is valid from now on. */
     void (*start)(struct records_reader *reader);
     /* These two surround a record that is added to reader->text. The second one must call
-     * records_reader_take with `after`, unless it takes the record back and responds. */
+     * records_reader_take with `after`, unless it takes the record back, and responds or rests. */
     void (*begin_record)(struct records_reader *reader);
     void (*end_record)(struct records_reader *reader, int32_t partition,
                        struct sti_gateway_place after);
@@ -176,7 +176,7 @@ struct records_reader {
     bool has_moved;  /* the cursor has passed an offset; a stream clears this when it sends it */
     bool is_synced;  /* the cursor has passed all that was committed when the request arrived */
     bool is_blocked; /* the listener takes no more now */
-    bool is_resting; /* it has no subscription, because a quota has refused to decode */
+    bool is_resting; /* it has no subscription, because a quota or a limit has refused a record */
     char *warning;   /* about the filter; NULL: none */
 
     /* While it surveys. */
@@ -193,6 +193,7 @@ struct records_reader {
     /* events.c */
     bool is_streaming;
     uint32_t silent_ticks, blocked_ticks;
+    size_t refused_len; /* 0, or that of the record for which the listener had no memory */
 };
 
 static inline bool records_is_of_topic(const struct records_reader *reader)

@@ -259,13 +259,16 @@ static bool api_write(const struct sti_http_request *api, const void *data, size
 
     body_put(request, data, len);
     uint64_t unread = request->charged_bytes - request->body.len;
-    bool has_room = unread <= HTTP_SMALL_BYTES || !pool_is_crowded(request->account);
+    enum pool_verdict verdict =
+        pool_is_crowded(request->account) ? POOL_OVER_CLIENT : pool_fits(request->account, 0);
+    bool has_room = unread <= HTTP_SMALL_BYTES || verdict == POOL_OK;
     if (!has_room) {
-        (void)pool_report(request->account, POOL_OVER_CLIENT);
+        (void)pool_report(request->account, verdict);
     }
 
+    /* A stream can go on as soon as its socket has taken these bytes. */
     if (request->stream.is_begun) {
-        has_room = has_room && unread < UNREAD_BYTES_MAX;
+        has_room = verdict == POOL_OK && unread < UNREAD_BYTES_MAX;
         settle_later(request);
     }
     if (!has_room) {

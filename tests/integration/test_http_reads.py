@@ -1,10 +1,13 @@
 #!/usr/bin/env tests/python
 """The plugin http_records reads whole topics on one node: as pages with a cursor, and as server-sent events."""
 
+import concurrent.futures
 import contextlib
 import http.client
 import json
 import os
+import re
+import socket
 
 import grpc_client
 import harness
@@ -371,6 +374,25 @@ class Streams(ReadCase):
 
         for stream in slow:
             self.assertEqual(places(stream.records(1200)), {0: list(range(600)), 1: list(range(600))})
+
+    def test_stalled_streams_stay_within_the_memory_of_their_listener(self):
+        self.start(1, sets=["plugins.transport_http.memory_bytes_max=4M"])
+        clients = [self.connect() for _ in range(16)]
+        for client in clients:
+            client.connection.sock = narrow = socket.socket()
+            narrow.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 536)  # so the node's socket takes little
+            narrow.settimeout(harness.WAIT_S)
+            narrow.connect((client.connection.host, client.connection.port))
+        streams = [self.stream(client=client) for client in clients]
+        self.produce(0, "x" * 1000000)
+
+        def metric(name):
+            return sum(value for series, value in self.server.metrics().items() if re.match(name, series))
+
+        harness.until("each has met the limit", lambda: metric("streamit_limit.*transport_http") >= len(streams))
+        self.assertLess(metric('streamit_resource_used.*"transport_http".*"call_bytes"'), 4 << 20)
+        with concurrent.futures.ThreadPoolExecutor(len(streams)) as threads:
+            self.assertEqual(set(threads.map(lambda stream: len(stream.values(1)[0]), streams)), {1000000})
 
     def test_streams_need_no_threads(self):
         self.start()
