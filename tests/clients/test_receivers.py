@@ -18,6 +18,7 @@ from pathlib import Path
 
 import harness
 from recipe_case import RecipeCase
+from schema_registry import framed
 
 FORWARDER = "streamit.forwarder.forwarder_http"
 FIRST = {"id": 1, "customer": "Ada", "total": 499.5}  # the page's own record
@@ -153,6 +154,7 @@ class Receivers(RecipeCase):
         self.start_node(forward)
         self.create_topics()
         wrong = {"id": 99, "customer": 5}
+        self.streamit("produce", "orders", "--key", "1", "--null-value", "deleted", data=b"deleted\n")
         self.produce_orders([*ORDERS[:5], wrong, *({**order, "unknown": [1]} for order in ORDERS[5:])])
         self.wait_delivered(FORWARDER)
         self.assertEqual(stored(), [FIRST, *ORDERS])
@@ -192,6 +194,21 @@ class Receivers(RecipeCase):
         self.rewind("postgres")
         self.run_block(until_end)
         self.assertEqual((self.lag("postgres"), stored()), (0, sorted(expected)))
+
+        # JSON with a schema keeps its own escapes, and a browser may cut a text in the middle of an emoji.
+        texts = {
+            r"\ud83d\ude00 \uD83D\uDE00": "😀 😀",
+            r"\ud83d\ud83d\ude00\uDE00": "\ufffd😀\ufffd",
+            r"\\ud83d\ude00 \ud83d\u0000": "\\ud83d\ufffd \ufffd\ufffd",
+        }
+        Path(self.path("notes.json")).write_text('{"type": "object"}', encoding="utf-8")
+        schema = self.streamit("schema", "create", "orders-value", "--file", self.path("notes.json"), "--json").json
+        self.produce(framed(schema["id"], b'{"note":"%s"}' % text.encode()) for text in texts)
+        self.run_block(until_end)
+        notes = self.sql("SELECT json_agg(record->'value'->'note') FROM orders WHERE record->'value' ? 'note'")
+        self.assertCountEqual(json.loads(notes), texts.values())
+        self.sql("DELETE FROM orders WHERE record->'value' ? 'note'")
+        self.streamit("schema", "delete", "orders-value")
 
         # The records of a new topic have the same offsets, and are no duplicates.
         self.streamit("topic", "delete", "orders", "rejected")
