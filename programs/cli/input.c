@@ -248,6 +248,8 @@ static const char *const record_members[] = {"topic",
                                              "value_message",
                                              "key_schema_guid",
                                              "value_schema_guid",
+                                             "key_warning",
+                                             "value_warning",
                                              NULL};
 static const char *const header_members[] = {"name", "name_base64", "value", "value_base64", NULL};
 
