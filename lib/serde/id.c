@@ -8,33 +8,6 @@ enum { MAGIC_NUMBER, MAGIC_GUID };
 
 const char *const serde_id_headers[SERDE_PARTS] = {"__key_schema_id", "__value_schema_id"};
 
-bool serde_id_find(const struct sti_record *record, enum expression_subject part,
-                   struct serde_framed *out)
-{
-    const uint8_t *data = part == SUBJECT_KEY ? record->key : record->value;
-    size_t len = part == SUBJECT_KEY ? record->key_len : record->value_len;
-
-    *out = (struct serde_framed){.payload = data, .payload_len = len};
-    if (data == NULL) {
-        return false;
-    }
-
-    size_t header_len = 0;
-    const uint8_t *header = sti_schema_id_header(record, part == SUBJECT_KEY, &header_len);
-    if (header != NULL) {
-        size_t used = sti_schema_id_parse(header, header_len, &out->id);
-        out->is_in_header = true;
-        out->indexes = header + used;
-        out->indexes_len = header_len - used;
-        return used > 0;
-    }
-
-    size_t used = sti_schema_id_parse(data, len, &out->id);
-    out->payload += used;
-    out->payload_len -= used;
-    return used > 0;
-}
-
 int serde_id_compare(const struct sti_schema_id *a, const struct sti_schema_id *b)
 {
     if (a->has_guid != b->has_guid) {

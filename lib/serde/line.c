@@ -41,9 +41,10 @@ static void text_put(struct buffer *out, const char *text)
     }
 }
 
-static void part_put(struct buffer *out, const struct serde_part *part,
-                     enum expression_subject which)
+static void part_put(struct buffer *out, struct serde_reader *reader, enum expression_subject which)
 {
+    const struct serde_part *part = serde_reader_part(reader, which);
+
     name_put(out, which);
     if (!part->is_json) {
         bytes_put(out, part->data, part->len);
@@ -72,6 +73,11 @@ static void part_put(struct buffer *out, const struct serde_part *part,
         name_put(out, which);
         json_put(out, "_message\":");
         text_put(out, part->message);
+    }
+    if (part->warning != NULL && reader->warn == NULL) {
+        name_put(out, which);
+        json_put(out, "_warning\":");
+        text_put(out, part->warning);
     }
 }
 
@@ -108,8 +114,8 @@ void serde_reader_put_json(struct serde_reader *reader, const char *topic, int32
     json_put(out, ",\"timestamp\":");
     json_put_integer(out, record->timestamp);
 
-    part_put(out, serde_reader_part(reader, SUBJECT_KEY), SUBJECT_KEY);
-    part_put(out, serde_reader_part(reader, SUBJECT_VALUE), SUBJECT_VALUE);
+    part_put(out, reader, SUBJECT_KEY);
+    part_put(out, reader, SUBJECT_VALUE);
 
     json_put(out, ",\"headers\":[");
     if (record->header_count > 0) {

@@ -4,6 +4,19 @@
 #include "json_out.h"
 #include "serde.h"
 
+void serde_reader_set_topic(struct serde_reader *reader, const char *topic)
+{
+    if (strcmp(reader->topic, topic) == 0) {
+        return;
+    }
+
+    (void)snprintf(reader->topic, sizeof reader->topic, "%s", topic);
+    for (size_t i = 0; i < SERDE_PARTS; i++) {
+        reader->parts[i].owner = STI_OWNER_NONE;
+        reader->parts[i].has_warned = false;
+    }
+}
+
 void serde_reader_start(struct serde_reader *reader, const struct sti_record *record)
 {
     reader->record = record;
@@ -63,59 +76,133 @@ static bool schema_find(struct serde_reader *reader, struct serde_part *part, bo
     serde_schema_unref(part->schema);
     part->schema = schema;
     part->schema_id = part->id;
+    part->owner = STI_OWNER_NONE;
+    return true;
+}
+
+/* Set `part->owner`. Another topic's schema may become this topic's, so that is asked again.
+ * @return false after an error */
+static bool owner_find(struct serde_reader *reader, struct serde_part *part, bool is_key)
+{
+    if (part->owner > STI_OWNER_OTHER) {
+        return true;
+    }
+
+    part->owner = STI_OWNER_NONE;
+    if (reader->find_owner != NULL) {
+        part->err.code = reader->find_owner(reader->arg, &part->id, reader->topic, is_key,
+                                            &part->owner, &part->err);
+    }
+    if (part->owner == STI_OWNER_NONE && part->err.code == STI_OK) {
+        part->owner = STI_OWNER_TOPIC;
+    }
+    return part->err.code == STI_OK;
+}
+
+/* @return NULL, or why the schema of a part does not decode it */
+static const char *payload_decode(struct serde_reader *reader, struct serde_part *part,
+                                  const struct sti_schema_mark *mark)
+{
+    const struct serde_schema *schema = part->schema;
+    if (!mark->is_in_header || !schema->is_protobuf) {
+        return schema->codec->decode(schema, mark->payload, mark->payload_len, &part->json,
+                                     &part->message);
+    }
+
+    /* A codec reads the indexes and the message in one piece. No indexes mean the first message. */
+    struct buffer *joined = &reader->joined;
+    joined->len = 0;
+    joined->failed = false;
+    buffer_put(joined, mark->indexes, mark->indexes_len);
+    buffer_put(joined, "", mark->indexes_len == 0);
+    buffer_put(joined, mark->payload, mark->payload_len);
+    return joined->failed ? "out of memory"
+                          : schema->codec->decode(schema, joined->data, joined->len, &part->json,
+                                                  &part->message);
+}
+
+/* Refuse a part whose schema is only probable, or warn of it. @return false if it is refused */
+static bool doubt_report(struct serde_reader *reader, enum expression_subject which)
+{
+    struct serde_part *part = &reader->parts[which];
+    const char *name = expression_subject_names[which];
+
+    if (reader->needs_certainty) {
+        (void)sti_err_set(&part->err, STI_E_PRECONDITION,
+                          "its %s fits the schema %u of another subject. Register that as %.80s-%s",
+                          name, part->id.number, reader->topic, name);
+        return false;
+    }
+    if (part->has_warned) {
+        return true;
+    }
+
+    /* The code stays STI_OK, so the message is free. */
+    (void)snprintf(part->err.msg, sizeof part->err.msg,
+                   "%ss of %.60s are decoded with the schema %u of another subject, but may be raw "
+                   "bytes. If it is theirs, register it as %.60s-%s",
+                   name, reader->topic, part->id.number, reader->topic, name);
+    part->warning = part->err.msg;
+    part->has_warned = true;
+    if (reader->warn != NULL) {
+        reader->warn(reader->arg, part->warning);
+    }
     return true;
 }
 
 static bool schema_decode(struct serde_reader *reader, enum expression_subject which)
 {
     struct serde_part *part = &reader->parts[which];
-    struct serde_framed framed;
+    bool is_expected = which == SUBJECT_VALUE && reader->expects_schema;
+    struct sti_schema_mark mark;
 
-    if (!serde_id_find(reader->record, which, &framed)) {
+    if (!sti_schema_mark_find(reader->record, which == SUBJECT_KEY, &mark)) {
         /* Topics with schemas often have plain text as keys. */
-        if (framed.is_in_header) {
+        if (mark.is_in_header) {
             (void)sti_err_set(&part->err, STI_E_INVALID_ARGUMENT,
                               "the header %s has neither a schema id nor a GUID",
                               serde_id_headers[which]);
-        } else if (which == SUBJECT_VALUE && reader->expects_schema) {
+        } else if (is_expected) {
             (void)sti_err_set(&part->err, STI_E_INVALID_ARGUMENT,
                               "the data does not begin with a schema id");
         }
         return false;
     }
 
+    mark.is_declared |= is_expected;
     part->has_id = true;
-    part->id = framed.id;
-    if (!schema_find(reader, part, framed.is_in_header)) {
+    part->id = mark.id;
+    if (!schema_find(reader, part, mark.is_in_header)) {
+        /* Raw bytes keep the reason, because the registry may be the wrong one, or hide the id. */
+        if (part->err.code == STI_E_NOT_FOUND) {
+            part->has_id = sti_schema_judge(&mark, STI_OWNER_NONE, true) != STI_SCHEMA_RAW;
+        }
+        return false;
+    }
+    if (!owner_find(reader, part, which == SUBJECT_KEY)) {
         return false;
     }
 
-    /* A codec reads the indexes and the message in one piece. No indexes mean the first message. */
-    const struct serde_schema *schema = part->schema;
-    const char *reason = NULL;
-    if (framed.is_in_header && schema->is_protobuf) {
-        struct buffer *joined = &reader->joined;
-        joined->len = 0;
-        joined->failed = false;
-        buffer_put(joined, framed.indexes, framed.indexes_len);
-        buffer_put(joined, "", framed.indexes_len == 0);
-        buffer_put(joined, framed.payload, framed.payload_len);
-        framed.payload = joined->data;
-        framed.payload_len = joined->len;
-        reason = joined->failed ? "out of memory" : NULL;
+    enum sti_schema_verdict verdict = sti_schema_judge(&mark, part->owner, true);
+    const char *reason = verdict == STI_SCHEMA_RAW ? NULL : payload_decode(reader, part, &mark);
+    if (reason != NULL) {
+        verdict = sti_schema_judge(&mark, part->owner, false);
     }
 
-    if (reason == NULL) {
-        reason = schema->codec->decode(schema, framed.payload, framed.payload_len, &part->json,
-                                       &part->message);
-    }
-    if (reason != NULL) {
+    part->has_id = verdict != STI_SCHEMA_RAW;
+    if (part->has_id && reason != NULL) {
         char id[STI_GUID_TEXT_SIZE];
         (void)sti_err_set(&part->err, STI_E_INVALID_ARGUMENT, "schema %s: %.195s",
                           sti_schema_id_format(&part->id, id), reason);
+        return false;
     }
-    part->format = reason == NULL ? schema->type : NULL;
-    return reason == NULL;
+    if (!part->has_id || (verdict == STI_SCHEMA_PROBABLE && !doubt_report(reader, which))) {
+        part->message = NULL;
+        return false;
+    }
+
+    part->format = part->schema->type;
+    return true;
 }
 
 /* Show a part as its bytes. */
@@ -128,7 +215,7 @@ static struct serde_part *part_begin(struct serde_reader *reader, enum expressio
     part->data = which == SUBJECT_KEY ? record->key : record->value;
     part->len = which == SUBJECT_KEY ? record->key_len : record->value_len;
     part->is_json = part->has_id = part->json.failed = false;
-    part->format = part->message = NULL;
+    part->format = part->message = part->warning = NULL;
     part->err.code = STI_OK;
     part->json.len = 0;
     return part;
@@ -165,7 +252,7 @@ static const struct sti_err *outage_of(const struct serde_part *part)
 {
     int code = part->is_loaded ? part->err.code : STI_OK;
     bool is_final = code == STI_OK || code == STI_E_INVALID_ARGUMENT || code == STI_E_NOT_FOUND ||
-                    code == STI_E_UNSUPPORTED;
+                    code == STI_E_UNSUPPORTED || code == STI_E_PRECONDITION;
     return is_final ? NULL : &part->err;
 }
 
@@ -205,7 +292,7 @@ static struct serde_miss miss_of(const struct serde_reader *reader, enum express
     }
 
     /* A binary key, such as an integer, often only looks as if it had an id. */
-    bool has_id = part->has_id && !part->is_json && (part->id.has_guid || part->id.number != 0);
+    bool has_id = part->has_id && !part->is_json;
     if (has_id && (which == SUBJECT_VALUE || seen->is_not_json)) {
         return (struct serde_miss){
             name, "it is not JSON, and its schema is not available", true, false, NULL, false};

@@ -20,29 +20,16 @@
 #include <jansson.h>
 
 #include "expression.h"
-#include "streamit/schema_id.h"
+#include "streamit/schema_verdict.h"
 
 /* A part of a record is SUBJECT_KEY or SUBJECT_VALUE. */
 enum { SERDE_PARTS = SUBJECT_HEADER };
 
 /* ---- id.c: how a record names its schema, as streamit/schema_id.h describes ---- */
 
-/* A key or value that names a schema. The pointers are borrowed from the record. */
-struct serde_framed {
-    struct sti_schema_id id;
-    bool is_in_header;
-    const uint8_t *indexes; /* what follows the id in a header: Protobuf's message indexes */
-    const uint8_t *payload; /* without the prefix */
-    size_t indexes_len, payload_len;
-};
-
 /* The headers that may name the schema of the key, and of the value. */
 extern const char *const serde_id_headers[SERDE_PARTS];
 
-/* Find the id of a part: in its header, or else in its first bytes.
- * @return false if it is null, has none, or has an invalid header, which sets `is_in_header` */
-bool serde_id_find(const struct sti_record *record, enum expression_subject part,
-                   struct serde_framed *out);
 /* @return as strcmp */
 int serde_id_compare(const struct sti_schema_id *a, const struct sti_schema_id *b);
 /* @return false unless the text is a GUID with its four dashes */
@@ -139,9 +126,13 @@ struct serde_part {
     /* Why it is not decoded; otherwise the code is STI_OK. STI_E_INVALID_ARGUMENT: the bytes do not
      * fit. An error of `find` keeps its code. */
     struct sti_err err;
+    /* On the first key and the first value of a topic that are decoded, but only probably have that
+     * schema: a sentence for the user. Otherwise NULL. */
+    const char *warning;
 
     /* Private. */
-    bool is_loaded;
+    bool is_loaded, has_warned;
+    enum sti_schema_owner owner; /* of `schema` */
     struct buffer json;
     struct serde_schema *schema; /* the last one that was found, and its id */
     struct sti_schema_id schema_id;
@@ -159,18 +150,29 @@ struct serde_reader {
      * data that begins with the byte 1 seems to have one, and another one in each record. */
     int (*guess)(void *arg, const struct sti_schema_id *id, struct serde_schema **out,
                  struct sti_err *err);
+    /* Find out whose schema that is, with sti_schema_owner_add. STI_OWNER_NONE means that the
+     * registry does not tell, and counts as the topic's own. So does NULL.
+     * @return as `find` */
+    int (*find_owner)(void *arg, const struct sti_schema_id *id, const char *topic, bool is_key,
+                      enum sti_schema_owner *out, struct sti_err *err);
+    /* Unless it is NULL, this gets serde_part.warning. */
+    void (*warn)(void *arg, const char *warning);
     void *arg;
     enum serde_as as[SERDE_PARTS];
-    bool expects_schema; /* a value without a schema id is an error */
+    bool expects_schema;  /* a value without a schema id is an error */
+    bool needs_certainty; /* a schema that is only probable is the error STI_E_PRECONDITION */
 
     const struct sti_record *record; /* set by serde_reader_start */
 
     /* Private. */
+    char topic[256];
     struct serde_part parts[SERDE_PARTS];
     struct buffer joined; /* the indexes of a header, and the payload */
     struct expression_input input;
 };
 
+/* Name the topic of the next records, which `find_owner` needs. The name is copied. */
+void serde_reader_set_topic(struct serde_reader *reader, const char *topic);
 /* Go on to a record, which is borrowed until the next one. */
 void serde_reader_start(struct serde_reader *reader, const struct sti_record *record);
 /* Get the key or the value of that record. The result is valid until the next record. */
@@ -208,7 +210,7 @@ bool serde_reader_matches(struct serde_reader *reader, struct expression *filter
  *
  * A decoded key or value is JSON, and is followed by NAME_schema_id or NAME_schema_guid, and perhaps
  * by NAME_message. Any other is a string or null, or NAME_base64 if it is not UTF-8. NAME_error says
- * why it could not be decoded. */
+ * why it could not be decoded. A reader without `warn` adds NAME_warning; see serde_part. */
 void serde_reader_put_json(struct serde_reader *reader, const char *topic, int32_t partition,
                            struct buffer *out);
 

@@ -4,7 +4,7 @@
  * again. Without a filter, records that name no schema take the short way into the parcel.
  */
 #include "forwarder.h"
-#include "streamit/schema_id.h"
+#include "streamit/schema_verdict.h"
 
 /* ---- calls ---------------------------------------------------------------------------------- */
 
@@ -94,48 +94,6 @@ void hook_decode_stop(struct hook_forwarder *fwd)
 
 /* ---- gathering ------------------------------------------------------------------------------ */
 
-static bool names_schema(const struct sti_record *record, bool is_key)
-{
-    const uint8_t *data = is_key ? record->key : record->value;
-    struct sti_schema_id id;
-    size_t len;
-
-    return data != NULL &&
-           (sti_schema_id_parse(data, is_key ? record->key_len : record->value_len, &id) > 0 ||
-            sti_schema_id_header(record, is_key, &len) != NULL);
-}
-
-/* True if the producer has said that the value has no schema, whatever its first bytes are. A
- * registry that lacks an id proves nothing: it may be the wrong one, or be restored later. */
-static bool is_opaque(const uint8_t *headers, uint32_t headers_len)
-{
-    /* Parts of the types that a value with a schema may have. The last one is curl's default. */
-    static const char *const words[] = {"avro",         "proto",  "json",      "schema",
-                                        "octet-stream", "binary", "urlencoded"};
-    const uint8_t *pos = headers, *value;
-    const char *name;
-    uint32_t name_len;
-    int64_t len;
-    char type[HOOK_TOPIC_SIZE] = "";
-
-    while (headers_len > 0 && sti_record_header_next(&pos, headers + headers_len, &name, &name_len,
-                                                     &value, &len) == STI_OK) {
-        if (len >= 0 && hook_is_named(name, name_len, "__value_schema_id")) {
-            return false;
-        }
-        if (len > 0 && hook_is_named(name, name_len, "content-type")) {
-            (void)snprintf(type, sizeof type, "%.*s", (int)len, (const char *)value);
-        }
-    }
-
-    for (size_t i = 0; i < sizeof words / sizeof words[0]; i++) {
-        if (strcasestr(type, words[i]) != NULL) {
-            return false;
-        }
-    }
-    return strchr(type, '/') != NULL;
-}
-
 bool hook_decode_is_needed(const struct hook_slot *slot, const struct sti_record *record)
 {
     const struct hook_conf *conf = slot->fwd->conf;
@@ -146,8 +104,8 @@ bool hook_decode_is_needed(const struct hook_slot *slot, const struct sti_record
     if (!conf->decodes || slot->fwd->serde.vtable == NULL) {
         return false;
     }
-    return (names_schema(record, false) && !is_opaque(record->headers, record->headers_len)) ||
-           (conf->batch == HOOK_BATCH_NONE && names_schema(record, true));
+    return sti_schema_is_possible(record, false) ||
+           (conf->batch == HOOK_BATCH_NONE && sti_schema_is_possible(record, true));
 }
 
 bool hook_decode_keep(struct hook_slot *slot, const struct sti_record *record)
@@ -180,9 +138,14 @@ bool hook_decode_keep(struct hook_slot *slot, const struct sti_record *record)
 
 /* ---- results; on the executor --------------------------------------------------------------- */
 
-/* The key or value that keeps a record from being sent, or NULL. A key that is not decoded is sent as
- * its bytes, because binary keys often only look as if they had a schema. So is a value on a node
- * without a registry. */
+/* True if the cause is not the record, so that it waits instead of being refused. */
+static bool must_wait(const struct sti_serde_part *part)
+{
+    return part->status == STI_E_PERMISSION_DENIED || part->status == STI_E_PRECONDITION;
+}
+
+/* The key or value that keeps a record from being sent, or NULL. Raw bytes are sent unchanged. So is
+ * a key that cannot be decoded, and a value on a node without a registry. */
 static const struct sti_serde_part *culprit_of(const struct hook_conf *conf,
                                                const struct sti_serde_row *row)
 {
@@ -193,13 +156,14 @@ static const struct sti_serde_part *culprit_of(const struct hook_conf *conf,
     if (!conf->decodes) {
         return NULL;
     }
-    if (row->key.status == STI_E_PERMISSION_DENIED && conf->batch == HOOK_BATCH_NONE) {
+    if (must_wait(&row->key) && conf->batch == HOOK_BATCH_NONE) {
         return &row->key;
     }
 
-    bool is_fine = row->value.status == STI_OK || row->value.status == STI_E_UNSUPPORTED ||
-                   is_opaque(row->headers, row->headers_len);
-    return is_fine ? NULL : &row->value;
+    const struct sti_serde_part *value = &row->value;
+    bool is_raw =
+        value->status == STI_E_NOT_FOUND && value->schema_id == 0 && value->guid[0] == '\0';
+    return value->status == STI_OK || value->status == STI_E_UNSUPPORTED || is_raw ? NULL : value;
 }
 
 /* @return false if the parcel ends before this row */
@@ -209,9 +173,11 @@ static bool row_add(struct hook_slot *slot, const struct sti_serde_row *row)
     const struct sti_serde_part *key = &row->key, *value = &row->value;
     const struct sti_serde_part *culprit = culprit_of(conf, row);
 
-    /* A missing right is not the fault of a record. */
-    if (culprit != NULL && culprit->status == STI_E_PERMISSION_DENIED) {
-        (void)sti_err_set(&slot->decode_err, culprit->status, "%s", culprit->error);
+    if (culprit != NULL && must_wait(culprit)) {
+        (void)sti_err_set(&slot->decode_err, culprit->status, "%s%s", culprit->error,
+                          culprit->status == STI_E_PRECONDITION
+                              ? ", or set decode = false to send the bytes"
+                              : "");
         return false;
     }
     if (culprit != NULL && row->is_undecided) {
@@ -231,8 +197,7 @@ static bool row_add(struct hook_slot *slot, const struct sti_serde_row *row)
     }
 
     bool has_key_json = conf->decodes && key->json != NULL;
-    bool has_json =
-        conf->decodes && value->json != NULL && !is_opaque(row->headers, row->headers_len);
+    bool has_json = conf->decodes && value->json != NULL;
     const struct sti_record record = {.offset = row->offset,
                                       .timestamp = row->timestamp,
                                       .key = has_key_json ? (const uint8_t *)key->json : key->data,
@@ -321,7 +286,8 @@ bool hook_decode_continue(struct hook_slot *slot)
     slot->request = request_of(fwd);
     *call = (struct sti_serde_decode){.struct_size = sizeof *call,
                                       .flags = STI_SERDE_PARTS | STI_SERDE_UNDECIDED |
-                                               STI_SERDE_NOT_JSON,
+                                               STI_SERDE_NOT_JSON |
+                                               (fwd->conf->decodes ? STI_SERDE_CERTAIN : 0),
                                       .request = &slot->request,
                                       .topic = slot->parcel.topic,
                                       .filter = fwd->conf->filter,

@@ -5,6 +5,7 @@
  * While one of these waits, all later events of the subscription wait behind it.
  */
 #include "reads.h"
+#include "streamit/schema_verdict.h"
 
 enum {
     PIECE_BYTES = 64 << 10, /* a larger record is alone in its piece */
@@ -83,27 +84,6 @@ static void decode_fail(struct records_reader *reader, const struct sti_err *err
 
 /* ---- schemas --------------------------------------------------------------------------------- */
 
-/* True if a decoder would look at the key or value.
- * @param id  out: all zero if a header is malformed */
-static bool names_schema(const struct sti_record *record, bool is_key, struct sti_schema_id *id)
-{
-    const uint8_t *data = is_key ? record->key : record->value;
-    size_t len = is_key ? record->key_len : record->value_len;
-    if (data == NULL) {
-        return false;
-    }
-
-    const uint8_t *header = sti_schema_id_header(record, is_key, &len);
-    if (header != NULL) {
-        (void)sti_schema_id_parse(header, len, id);
-        return true;
-    }
-
-    /* Registries count from 1, and a small integer begins with zeros. */
-    len = is_key ? record->key_len : record->value_len;
-    return sti_schema_id_parse(data, len, id) > 0 && (id->has_guid || id->number != 0);
-}
-
 static bool may_read(struct records_reader *reader, const struct sti_schema_id *id)
 {
     struct records_plugin *plugin = records_plugin_of(reader->request);
@@ -127,12 +107,12 @@ static bool may_read(struct records_reader *reader, const struct sti_schema_id *
 /* True if the client may see the record as it was decoded for somebody else. */
 static bool may_share(struct records_reader *reader, const struct sti_record *record)
 {
-    struct sti_schema_id id;
+    struct sti_schema_mark mark;
 
-    if (names_schema(record, true, &id) && !may_read(reader, &id)) {
+    if (sti_schema_mark_find(record, true, &mark) && !may_read(reader, &mark.id)) {
         return false;
     }
-    return !names_schema(record, false, &id) || may_read(reader, &id);
+    return !sti_schema_mark_find(record, false, &mark) || may_read(reader, &mark.id);
 }
 
 /* ---- collecting ------------------------------------------------------------------------------ */
@@ -215,10 +195,8 @@ static bool fits(const struct records_queue *queue, int32_t partition,
 
 static bool needs_decoder(const struct records_query *query, const struct sti_record *record)
 {
-    struct sti_schema_id id;
-
-    return query->decodes && (query->filter != NULL || names_schema(record, true, &id) ||
-                              names_schema(record, false, &id));
+    return query->decodes && (query->filter != NULL || sti_schema_is_possible(record, true) ||
+                              sti_schema_is_possible(record, false));
 }
 
 void records_queue_record(struct records_reader *reader, int32_t partition,

@@ -314,6 +314,20 @@ static uint64_t asked_since(struct sr_registry *registry, struct sti_schema_id i
     return since_us;
 }
 
+/* @locks state_mu */
+static void subjects_visit(const struct sr_state *state, const struct sti_schema_query *query)
+{
+    const struct sr_entry *entry;
+
+    for (uint32_t at = 0;
+         (entry = sr_named_entry(state, (int32_t)query->id, query->guid, at)) != NULL; at++) {
+        for (uint32_t i = 0; i < entry->versions.count; i++) {
+            const struct sr_version *version = entry->versions.items[i];
+            sti_schema_query_visit_subject(query, version->subject->name, (uint32_t)entry->id);
+        }
+    }
+}
+
 /* @return STI_OK, STI_E_NOT_FOUND, or as serialization_begin */
 static int schemas_visit(struct sr_registry *registry, const struct sti_schema_query *query,
                          struct sti_err *err)
@@ -335,6 +349,9 @@ static int schemas_visit(struct sr_registry *registry, const struct sti_schema_q
     int32_t number = entry == NULL ? SR_UNSET : entry->id;
     bool is_ready = entry != NULL && family_collect(state, entry, &family) == NULL;
     char *json = is_ready ? family_dump(&family) : NULL;
+    if (json != NULL) {
+        subjects_visit(state, query);
+    }
     pthread_mutex_unlock(&registry->state_mu);
 
     if (entry == NULL) {
@@ -364,7 +381,8 @@ int sr_schemas_get(void *self, const struct sti_schema_query *query, struct sti_
         return rc;
     }
 
-    bool has_time = query->struct_size >= sizeof *query && query->since_us != 0;
+    bool has_time =
+        query->struct_size > offsetof(struct sti_schema_query, since_us) && query->since_us != 0;
     rc = proof_check(registry, has_time ? query->since_us : asked_since(registry, id, false), err);
     if (rc != STI_E_THROTTLED && !has_time) {
         (void)asked_since(registry, id, true);

@@ -48,8 +48,9 @@ static int schema_serve(struct call *call)
         return cause;
     }
 
-    if (call_schema_get(call, &need, &json, &reply.err) == STI_OK) {
-        reply = (struct wire_schema){.len = strlen(json)};
+    if (call_schema_get(call, &need, &json, &reply) == STI_OK) {
+        reply.len = strlen(json);
+        reply.err = (struct sti_err){0};
     }
     cause = sti_child_send(worker, &reply, sizeof reply);
     if (cause == 0) {

@@ -28,9 +28,25 @@ struct schema_source {
     uint32_t wrong_guesses;
 };
 
+struct answer {
+    const char *topic;
+    char **json;
+    enum sti_schema_owner *owners;
+};
+
 static void on_schema(void *arg, const char *json)
 {
-    *(char **)arg = xstrdup(json);
+    const struct answer *answer = arg;
+    *answer->json = xstrdup(json);
+}
+
+static void on_subject(void *arg, const char *subject, uint32_t id)
+{
+    const struct answer *answer = arg;
+    (void)id;
+
+    (void)sti_schema_owner_add(&answer->owners[0], subject, answer->topic, true);
+    (void)sti_schema_owner_add(&answer->owners[1], subject, answer->topic, false);
 }
 
 static const struct refusal *refusal_find(const struct schema_source *source,
@@ -75,9 +91,10 @@ static int postpone(struct call *call, struct sti_err *err)
 }
 
 int call_schema_get(struct call *call, const struct wire_need *need, char **json,
-                    struct sti_err *err)
+                    struct wire_schema *reply)
 {
     const struct sti_schema_id *id = &need->id;
+    struct sti_err *err = &reply->err;
     if (call->source == NULL && source_open(call, err) != STI_OK) {
         return postpone(call, err);
     }
@@ -98,6 +115,7 @@ int call_schema_get(struct call *call, const struct wire_need *need, char **json
 
     /* A registry has a schema before its first record is written, and so before the call. */
     bool avoids_download = need->is_guess != 0 && source->wrong_guesses >= WRONG_GUESSES_MAX;
+    struct answer answer = {call->topic, json, reply->owners};
     struct sti_schema_query query = {.struct_size = sizeof query,
                                      .id = id->number,
                                      .guid = id->has_guid ? id->guid : NULL,
@@ -105,7 +123,8 @@ int call_schema_get(struct call *call, const struct wire_need *need, char **json
                                      .avoids_download = avoids_download,
                                      .client = source->client,
                                      .visit = on_schema,
-                                     .arg = (void *)json};
+                                     .visit_subject = on_subject,
+                                     .arg = &answer};
     int rc = err->code = schema_lookup_get(&source->lookup, &query, err);
     if (rc == STI_OK) {
         return STI_OK;

@@ -76,11 +76,12 @@ int exchange_run(struct call *call, struct exchange *exchange, struct sti_err *e
 /* ---- schemas.c */
 
 /* Get a schema with the rights of the call's client. It does not wait.
- * @param json  out: the caller frees it
+ * @param json   out: the caller frees it
+ * @param reply  out: `owners`, or `err`
  * @return STI_OK; STI_E_UNAVAILABLE, and the cause is in call->pending; or a status of struct
  * sti_serde_part */
 int call_schema_get(struct call *call, const struct wire_need *need, char **json,
-                    struct sti_err *err);
+                    struct wire_schema *reply);
 void call_schemas_free(struct call *call);
 /* Implements sti_serde.may_read. */
 bool service_may_read(void *self, const struct sti_request *request, const char *topic,

@@ -13,11 +13,11 @@
 
 #include "lib/base/buffer.h"
 #include "lib/base/cursor.h"
-#include "streamit/schema_id.h"
+#include "streamit/schema_verdict.h"
 #include "streamit/serde.h"
 
 #define WIRE_PROGRAM "serde_worker" /* its arguments are WIRE_VERSION and its memory in bytes */
-#define WIRE_VERSION "1"            /* an upgrade replaces the program while the old node runs */
+#define WIRE_VERSION "2"            /* an upgrade replaces the program while the old node runs */
 #define WIRE_NULL    UINT32_MAX
 
 enum { WIRE_EXIT_NO_MEMORY = 3, WIRE_EXIT_VERSION = 4 };
@@ -61,7 +61,8 @@ struct wire_need {
 
 struct wire_schema {
     uint64_t len;
-    struct sti_err err; /* STI_E_UNAVAILABLE: end the request before this record */
+    enum sti_schema_owner owners[2]; /* for the keys and the values of the call's topic */
+    struct sti_err err;              /* STI_E_UNAVAILABLE: end the request before this record */
 };
 
 /* Items follow it, each after one byte with its enum wire_item. */

@@ -11,6 +11,7 @@
 #include <stdlib.h>
 
 #include "lib/base/xalloc.h"
+#include "streamit/schema_verdict.h"
 
 enum {
     DOWNLOADS_MAX = 32,
@@ -31,6 +32,8 @@ struct download {
     char *topic, *client;
     uint64_t expires_us; /* 0 until it has ended */
     char *json;          /* NULL after an error */
+    json_t *versions;    /* the objects with the subjects that have `number`; or NULL */
+    uint32_t number;
     size_t cached_bytes; /* 0 while it counts for the limits */
     struct sti_err err;
 };
@@ -82,6 +85,7 @@ struct transfer {
     struct schema_downloads *downloads;
     uint64_t deadline_us; /* no request begins after it */
     uint32_t id;
+    json_t *versions; /* see struct download */
     const char *type;
     json_t *paths;   /* of the schema and of its references, each once */
     json_t *schemas; /* the texts of the first paths */
@@ -117,34 +121,33 @@ static int document_get(struct transfer *transfer, const char *path, json_t **ou
     return *out != NULL ? STI_OK : malformed(transfer);
 }
 
-/* True for TOPIC-key, TOPIC-value and TOPIC-RECORD_NAME. With a further hyphen, the subject belongs
- * to a topic with a longer name. */
-static bool is_subject_of(const char *subject, const char *topic)
+static const char *subject_at(const json_t *versions, size_t index)
 {
-    size_t len = strlen(topic);
-    return strncmp(subject, topic, len) == 0 && strrchr(subject, '-') == subject + len;
+    return json_string_value(json_object_get(json_array_get(versions, index), "subject"));
 }
 
+/* Get the subjects of an id. Unless `topic` is "", one of them must be of that topic. */
 static int subject_check(struct transfer *transfer, uint32_t id, const char *topic)
 {
+    enum sti_schema_owner owner = STI_OWNER_NONE;
     char path[64];
-    json_t *versions;
 
     (void)snprintf(path, sizeof path, "schemas/ids/%u/versions", id);
-    int rc = document_get(transfer, path, &versions);
-    if (rc != STI_OK) {
+    json_decref(transfer->versions);
+    int rc = document_get(transfer, path, &transfer->versions);
+    if (rc != STI_OK || topic[0] == '\0') {
         return rc;
     }
 
-    bool found = false;
-    for (size_t i = 0; i < json_array_size(versions) && !found; i++) {
-        const json_t *version = json_array_get(versions, i);
-        const char *subject = json_string_value(json_object_get(version, "subject"));
-        found = subject != NULL && is_subject_of(subject, topic);
+    for (size_t i = 0; i < json_array_size(transfer->versions); i++) {
+        const char *subject = subject_at(transfer->versions, i);
+        if (subject != NULL) {
+            (void)sti_schema_owner_add(&owner, subject, topic, true);
+            (void)sti_schema_owner_add(&owner, subject, topic, false);
+        }
     }
-    json_decref(versions);
 
-    if (!found) {
+    if (owner < STI_OWNER_TOPIC_RECORD) {
         return sti_err_set(transfer->err, STI_E_PERMISSION_DENIED,
                            "the schema is not registered under a subject of this topic");
     }
@@ -170,8 +173,7 @@ static int id_choose(struct transfer *transfer, const struct download *download)
     rc = STI_E_PERMISSION_DENIED;
     for (size_t i = 0; i < ids.count && rc == STI_E_PERMISSION_DENIED; i++) {
         transfer->id = ids.numbers[i];
-        rc = download->topic[0] == '\0' ? STI_OK
-                                        : subject_check(transfer, transfer->id, download->topic);
+        rc = subject_check(transfer, transfer->id, download->topic);
     }
     return rc;
 }
@@ -250,7 +252,9 @@ static int schema_add(struct transfer *transfer, const json_t *response)
     bool is_reference = json_array_size(transfer->schemas) > 0;
     json_t *text = json_object_get(response, "schema");
     if (json_object_get(response, "error_code") != NULL) {
-        return sti_err_set(transfer->err, STI_E_NOT_FOUND, "the registry does not have %s",
+        /* Without its id, the bytes of a record would count as raw. */
+        return sti_err_set(transfer->err, is_reference ? STI_E_INVALID_ARGUMENT : STI_E_NOT_FOUND,
+                           "the registry does not have %s",
                            is_reference ? "a referenced schema" : "this schema");
     }
     if (!json_is_string(text)) {
@@ -285,8 +289,9 @@ static int schema_add(struct transfer *transfer, const json_t *response)
     return rc;
 }
 
-/* @return the result, which the caller frees; NULL after an error */
-static char *download_run(struct schema_downloads *downloads, const struct download *download,
+/* Set `versions` and `number`, which nobody reads until the download has ended.
+ * @return the result, which the caller frees; NULL after an error */
+static char *download_run(struct schema_downloads *downloads, struct download *download,
                           struct sti_err *err)
 {
     struct transfer transfer = {.downloads = downloads,
@@ -318,6 +323,8 @@ static char *download_run(struct schema_downloads *downloads, const struct downl
         (void)sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
 
+    download->versions = transfer.versions;
+    download->number = transfer.id;
     json_decref(result);
     json_decref(transfer.paths);
     return json;
@@ -331,6 +338,7 @@ static void download_free(struct download *download)
     free(download->topic);
     free(download->client);
     free(download->json);
+    json_decref(download->versions);
     free(download);
 }
 
@@ -374,7 +382,8 @@ uint32_t schema_downloads_run(void *arg)
         if (download->json == NULL) {
             download_free(download);
         } else {
-            download->cached_bytes = strlen(download->json);
+            download->cached_bytes =
+                strlen(download->json) + json_dumpb(download->versions, NULL, 0, JSON_COMPACT);
         }
     }
     cache_trim(downloads, now_us);
@@ -399,7 +408,8 @@ uint32_t schema_downloads_run(void *arg)
 
 static bool avoids_download(const struct sti_schema_query *query)
 {
-    return query->struct_size >= sizeof *query && query->avoids_download;
+    return query->struct_size > offsetof(struct sti_schema_query, avoids_download) &&
+           query->avoids_download;
 }
 
 /* Find the download of a query, or add it if the limits and the query allow that.
@@ -448,6 +458,12 @@ int schema_downloads_get(struct schema_downloads *downloads, const struct sti_sc
     } else if (download->json == NULL) {
         rc = sti_err_set(err, download->err.code, "%s", download->err.msg);
     } else {
+        for (size_t i = 0; i < json_array_size(download->versions); i++) {
+            const char *subject = subject_at(download->versions, i);
+            if (subject != NULL) {
+                sti_schema_query_visit_subject(query, subject, download->number);
+            }
+        }
         query->visit(query->arg, download->json);
     }
     pthread_mutex_unlock(&downloads->mu);

@@ -234,6 +234,7 @@ static void registry_close(struct cli_decoder *decoder)
 
 void cli_decoder_close(struct cli_decoder *decoder)
 {
+    json_decref(decoder->warnings);
     registry_close(decoder);
     if (decoder->own != NULL) {
         registry_close(&decoder->own->found);
@@ -269,11 +270,6 @@ static int schema_get(const struct cli_decoder *decoder, const struct sti_schema
 {
     struct own_registry *own = decoder->own;
 
-    *out = NULL;
-    if (own != NULL && !id->has_guid && id->number == 0) {
-        return STI_OK;
-    }
-
     int rc = registry_ask(decoder, id, is_guess, out, err);
     if (rc == STI_OK || rc == STI_E_INVALID_ARGUMENT || own == NULL) {
         return rc;
@@ -301,12 +297,39 @@ static int schema_guess(void *arg, const struct sti_schema_id *id, struct serde_
     return schema_get(arg, id, true, out, err);
 }
 
+static int owner_find(void *arg, const struct sti_schema_id *id, const char *topic, bool is_key,
+                      enum sti_schema_owner *out, struct sti_err *err)
+{
+    const struct registry_module *module;
+    struct registry *registry;
+
+    int rc = cli_decoder_registry(arg, &module, &registry, err);
+    return rc == STI_OK ? module->find_owner(registry, id, topic, is_key, out, err) : rc;
+}
+
+/* Readers repeat a warning: each thread has its own, and they take turns with their topics. */
+static void warning_print(void *arg, const char *warning)
+{
+    static pthread_mutex_t mu = PTHREAD_MUTEX_INITIALIZER;
+    struct cli_decoder *decoder = arg;
+
+    pthread_mutex_lock(&mu);
+    if (json_object_get(decoder->warnings, warning) == NULL) {
+        decoder->warnings = decoder->warnings != NULL ? decoder->warnings : xcheck(json_object());
+        (void)json_object_set_new_nocheck(decoder->warnings, warning, json_null());
+        cli_line(stderr, "warning: %s", warning);
+    }
+    pthread_mutex_unlock(&mu);
+}
+
 struct serde_reader cli_decoder_reader(struct cli_decoder *decoder)
 {
     /* A profile is for all topics, also for those without a schema. */
     return (struct serde_reader){
         .find = decoder->registry != NULL || decoder->own != NULL ? schema_find : NULL,
         .guess = decoder->own != NULL && !decoder->is_strict ? schema_guess : NULL,
+        .find_owner = owner_find,
+        .warn = warning_print,
         .arg = decoder,
         .as = {decoder->key_as, decoder->value_as},
         .expects_schema = decoder->registry != NULL && !decoder->from_profile};

@@ -40,6 +40,8 @@ struct cli_decoder {
 
     /* Set instead if no option and no profile names a registry: the cluster may have one. */
     struct own_registry *own;
+
+    json_t *warnings; /* NULL, or an object whose names have been printed */
 };
 
 /* Handle one of CLI_REGISTRY_OPTIONS. `value` stays borrowed. @return false for another option */

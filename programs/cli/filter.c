@@ -47,9 +47,9 @@ bool cli_filter_matches(struct cli_filter *filter, struct serde_reader *reader,
     bool matches = serde_reader_matches(reader, filter->trees, &miss);
 
     if (miss.part != NULL && atomic_fetch_add(&filter->unread[miss.is_undecoded], 1) == 0) {
-        struct serde_framed framed;
         bool needs_schema =
-            !miss.has_error && serde_id_find(reader->record, subject_of(&miss), &framed);
+            !miss.has_error &&
+            sti_schema_is_possible(reader->record, subject_of(&miss) == SUBJECT_KEY);
         cli_line(
             stderr,
             "warning: --filter cannot read the %s at offset %lld of %s-%d, and perhaps others: "

@@ -303,6 +303,7 @@ static void move_print(struct plan *plan, const struct move *move)
              (long long)move->old, effect, limit);
     if (plan->record != NULL) {
         struct serde_reader reader = cli_decoder_reader(&plan->decoder);
+        serde_reader_set_topic(&reader, move->topic);
         serde_reader_start(&reader, plan->record);
         part_print(&reader, SUBJECT_KEY);
         part_print(&reader, SUBJECT_VALUE);

@@ -102,7 +102,10 @@ class Decode(harness.TestCase):
         expected = [value for _, _, value in VALID] * 2
 
         self.assertEqual([shown.get("value_error", shown.get("value")) for shown in self.decoded()], expected)
-        self.assertEqual(self.registry.requests, list(self.registry.by_path))
+        self.assertEqual(
+            [path for path in self.registry.requests if "/versions" not in path], list(self.registry.by_path)
+        )
+        self.assertEqual(len(self.registry.requests), len(set(self.registry.requests)))
         self.assertEqual(self.consume("--schema-registry", self.registry.url + "/").json_lines, expected)
 
     def test_bad_records_and_schemas_give_the_bytes_and_the_reason(self):
@@ -403,11 +406,11 @@ class Decode(harness.TestCase):
         self.assertEqual(self.consume(*args).json_lines, [{"v": 3}])
 
     def test_a_slow_failure_is_not_repeated_for_each_id(self):
-        self.produce([framed(schema_id) for schema_id in range(5)])
+        self.produce([framed(schema_id) for schema_id in range(1, 6)])
         self.registry.outage, self.registry.delay_s = 504, 2.1
 
         self.assertEqual(["HTTP 504" in shown["value_error"] for shown in self.decoded()], [True] * 5)
-        self.assertEqual(self.registry.requests, ["/schemas/ids/0"])
+        self.assertEqual(self.registry.requests, ["/schemas/ids/1"])
 
     def test_tls_and_login(self):
         authority = certificates.Authority(self.path("ca"))

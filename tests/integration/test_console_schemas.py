@@ -282,7 +282,8 @@ class Page(InBrowser, ConsoleSchemaCase):
     def test_a_search_finds_what_is_shown(self):
         self.begin()
         status = {"type": "enum", "name": "Status", "symbols": ["NEW", "PAID"]}
-        keys, orders = self.register("string"), self.register(record("Order", note="string", id="long", status=status))
+        keys = self.register("string", "t-key")
+        orders = self.register(record("Order", note="string", id="long", status=status))
 
         def order(i):
             note = b"x" * 300_000 if i == 4500 else b"Berlin" * (i == 7)

@@ -438,7 +438,8 @@ class Schemas(ReceiverCase):
         self.create("dead")
         with Api(self.host) as api:
             schema = api.register("orders-value", ORDER)
-        broken = [framed(schema, b"\xff"), framed(schema + 1, b"\x02")]
+            api.register("orders-key", ORDER)
+        broken = [framed(schema, b"\xff"), framed(schema, b"\x02\x02")]
 
         integer_key = pb.Record(key=(123456).to_bytes(4, "big") + b"abcd", value=b"3")
         self.store(1, pb.Record(key=order(schema, 9), value=order(schema, 2)), *broken, integer_key)
@@ -492,32 +493,9 @@ class Schemas(ReceiverCase):
         self.cli(self.host, *shlex.split(command))
         self.assertEqual(self.receiver.wait_values(2), [{"id": 1}, {"id": 3}])
 
-    def test_a_content_type_tells_bytes_from_a_schema_id(self):
-        self.begin(plugins=instances(), dead_letter_topic="dead")
-        self.create("dead")
-        with Api(self.host) as api:
-            schema = api.register("other-value", ORDER)
-
-        def typed(value, name, **others):
-            return pb.Record(value=value, headers=headers(**{"content-type": name}, **others))
-
-        opaque = [b"\0\0\0\x20ftypisom", b"\x01" * 20, order(schema, 1)]
-        for count, options in enumerate(({}, {"filter": "header.content-type ~ /"}), 1):
-            self.reload(plugins=instances(), dead_letter_topic="dead", **options)
-            self.receiver.requests.clear()
-            self.store(
-                typed(order(schema + 1, 1), b"application/octet-stream"),
-                typed(order(schema + 1, 1), b"application/vnd.order+Avro"),
-                *(typed(value, b"video/mp4") for value in opaque),
-                typed(b"\x04", b"video/mp4", __value_schema_id=framed(schema, b"")),
-            )
-            self.wait_lags(0)
-            self.assertEqual([request.body for request in self.receiver.requests], [*opaque, b'{"id":2}'])
-            self.assertEqual(self.receiver.requests[0].headers["content-type"], "video/mp4")
-            self.assertIn("decode = false", self.dead_letters(2 * count)[-1]["headers"]["__dlq.errors.message"])
-
-        self.reload(plugins=instances())
-        self.store(b"\0\0\x01\xa2\xe9\x11\x22\x33")
+    def test_a_header_that_names_a_missing_schema_refuses_its_record(self):
+        self.begin(plugins=instances())
+        self.store(pb.Record(value=b"\x04", headers=headers(**{"__value_schema_id": framed(7, b"")})))
         self.wait_condition("forwarder_record_refused", "decode = false")
         self.assertNotIn("accept", self.cli(self.host, "doctor", status=None).out)
 

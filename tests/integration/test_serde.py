@@ -261,7 +261,7 @@ class Schemas(SerdeCase):
         self.store(*(order(schema_id, 1) for schema_id in ids * 100))
 
         self.assertEqual(len(self.values()), 900)
-        self.assertEqual(registry.lookups, ids)
+        self.assertEqual(registry.lookups, sorted(ids * 2))  # its subjects, and its text
 
     def test_wrong_arguments(self):
         self.begin()

@@ -36,7 +36,7 @@ class _Handler(http.server.BaseHTTPRequestHandler):
             ids = {subject: schema_id for schema_id, subject in self.server.subjects.items()}
             schema_id = ids.get(urllib.parse.unquote(named[1])) if named[2] else None
         else:
-            schema_id = int(re.fullmatch(r"/schemas/ids/(\d+)(/versions|\?format=serialized)?", self.path)[1])
+            schema_id = int(re.fullmatch(r"/schemas/ids/(\d+)(/versions.*|\?format=serialized)?", self.path)[1])
 
         subject = self.server.subjects.get(schema_id)
         self.server.lookups.append(schema_id)
@@ -49,14 +49,14 @@ class _Handler(http.server.BaseHTTPRequestHandler):
             self.answer(*self.server.loading)
         elif subject is None:
             self.answer(404, {"error_code": 40403})
-        elif not self.path.endswith("/versions"):
+        elif named or "/versions" not in self.path:
             document = dict(self.server.documents[schema_id], **({"id": schema_id} if named else {}))
             serialized = document.pop("serialized", document["schema"])
             if self.path.endswith("serialized"):
                 document["schema"] = serialized
             self.answer(500 if document["schema"] is None else 200, document)
         else:
-            self.answer(200, [{"subject": name, "version": 1} for name in ("another", subject)])
+            self.answer(200, [{"subject": name, "version": 1} for name in ("another-value", subject)])
 
     def do_POST(self):
         schema = json.loads(self.rfile.read(int(self.headers["Content-Length"])))

@@ -33,7 +33,7 @@
 #include "lib/base/escape.h"
 #include "lib/base/xalloc.h"
 #include "lib/serde/json_out.h"
-#include "streamit/schema_id.h"
+#include "streamit/schema_verdict.h"
 
 enum {
     RECORDS_MAX = 50,
@@ -160,16 +160,10 @@ static int row_add(struct records *work, json_t *row)
     return STI_OK;
 }
 
-static bool names_schema(const struct sti_record *record, bool is_key)
-{
-    struct sti_schema_id id;
-    return sti_schema_id_read(record, is_key, &id, NULL) == STI_OK &&
-           (id.has_guid || id.number > 0);
-}
-
 static int result_add(struct records *work, const struct sti_record *record)
 {
-    work->has_schemas |= names_schema(record, true) || names_schema(record, false);
+    work->has_schemas |=
+        sti_schema_is_possible(record, true) || sti_schema_is_possible(record, false);
     return row_add(work, console_row(record, work->pos));
 }
 
@@ -702,7 +696,7 @@ static void decode_prepare(struct records *work)
     work->conditions = json_object();
     work->decode = (struct sti_serde_decode){
         .struct_size = sizeof work->decode,
-        .flags = has_lines ? STI_SERDE_LINES : STI_SERDE_PARTS,
+        .flags = has_lines ? STI_SERDE_LINES : STI_SERDE_PARTS | STI_SERDE_WARNINGS,
         .request = &q->request,
         .topic = source != NULL && !has_lines ? source : console_arg(q, "topic"),
         .filter = filter != NULL && filter[0] != '\0' ? filter : NULL,

@@ -83,11 +83,12 @@ static json_t *decoded_of(const struct sti_serde_part *part)
         return json_object();
     }
 
-    return json_pack("{s:s%,s:b,s:o,s:I,s:o,s:o,s:b}", "text", part->json, (size_t)part->json_len,
-                     "is_cut", part->json_len < part->whole_json_len, "format",
-                     console_text(part->format), "id", (json_int_t)part->schema_id, "guid",
-                     console_text(part->guid), "message", console_text(part->message),
-                     "lacks_names", (int)part->lacks_names);
+    return json_pack("{s:s%,s:b,s:o,s:I,s:o,s:o,s:b,s:o*}", "text", part->json,
+                     (size_t)part->json_len, "is_cut", part->json_len < part->whole_json_len,
+                     "format", console_text(part->format), "id", (json_int_t)part->schema_id,
+                     "guid", console_text(part->guid), "message", console_text(part->message),
+                     "lacks_names", (int)part->lacks_names, "warning",
+                     part->error[0] != '\0' ? console_text(part->error) : NULL);
 }
 
 /* The worker states both lengths, so the bytes are read only as far as they are there. */

@@ -20,11 +20,6 @@ struct scan {
 static int schema_get(struct job *job, const struct sti_schema_id *id, bool is_guess,
                       struct serde_schema **out, struct sti_err *err)
 {
-    /* Registries count from 1, and a small integer begins with zeros. */
-    if (!id->has_guid && id->number == 0) {
-        return STI_OK;
-    }
-
     const struct known_schema *schema = job_schema(job, id, is_guess, err);
     if (schema == NULL) {
         return err->code;
@@ -46,21 +41,29 @@ static int schema_guess(void *job, const struct sti_schema_id *id, struct serde_
     return schema_get(job, id, true, out, err);
 }
 
+static int owner_find(void *job, const struct sti_schema_id *id, const char *topic, bool is_key,
+                      enum sti_schema_owner *out, struct sti_err *err)
+{
+    (void)topic, (void)err;
+    *out = job_schema_owner(job, id, is_key);
+    return STI_OK;
+}
+
 /* ---- rows ----------------------------------------------------------------------------------- */
 
 static void part_describe(struct scan *scan, const struct sti_record *record,
                           enum expression_subject which, struct wire_part *out)
 {
     const struct serde_part *part = serde_reader_part(&scan->reader, which);
-    struct serde_framed framed;
+    struct sti_schema_mark mark;
 
-    *out = (struct wire_part){
-        .whole_data_len = which == SUBJECT_KEY ? record->key_len : record->value_len,
-        .whole_json_len = part->is_json ? (uint32_t)part->len : 0,
-        .schema_id = part->has_id ? part->id.number : 0,
-        .status = part->err.code,
-        .is_in_header =
-            part->has_id && serde_id_find(record, which, &framed) && framed.is_in_header};
+    (void)sti_schema_mark_find(record, which == SUBJECT_KEY, &mark);
+    *out = (struct wire_part){.whole_data_len =
+                                  which == SUBJECT_KEY ? record->key_len : record->value_len,
+                              .whole_json_len = part->is_json ? (uint32_t)part->len : 0,
+                              .schema_id = part->has_id ? part->id.number : 0,
+                              .status = part->err.code,
+                              .is_in_header = part->has_id && mark.is_in_header};
     if (part->is_json && part->has_id) {
         out->lacks_names = job_schema(scan->job, &part->id, false, NULL)->parsed->lacks_names;
     }
@@ -93,7 +96,10 @@ static void part_write(struct scan *scan, const struct sti_record *record,
     }
     wire_put_text(out, format);
     wire_put_text(out, part->message);
-    wire_put_text(out, part->err.code != STI_OK ? part->err.msg : NULL);
+
+    const char *warning =
+        (scan->job->request.flags & STI_SERDE_WARNINGS) != 0 ? part->warning : NULL;
+    wire_put_text(out, part->err.code != STI_OK ? part->err.msg : warning);
     wire_put_text(out,
                   part->has_id && part->id.has_guid ? sti_schema_id_format(&part->id, guid) : NULL);
 }
@@ -148,11 +154,10 @@ static void undecided_note(struct job *job, const struct serde_miss *miss)
 static void guilty_refuse(struct scan *scan, const struct sti_record *record)
 {
     struct sti_err err = scan->job->request.guilt;
-    struct serde_framed framed;
 
     err.code = STI_E_INVALID_ARGUMENT;
     serde_reader_refuse(&scan->reader, SUBJECT_VALUE, &err);
-    if (scan->reader.as[SUBJECT_KEY] == SERDE_AUTO && serde_id_find(record, SUBJECT_KEY, &framed)) {
+    if (scan->reader.as[SUBJECT_KEY] == SERDE_AUTO && sti_schema_is_possible(record, true)) {
         serde_reader_refuse(&scan->reader, SUBJECT_KEY, &err);
     }
 }
@@ -304,13 +309,19 @@ static void conditions_write(const struct expression *first, uint32_t *index, st
 
 void job_decode(struct job *job)
 {
-    struct scan scan = {.job = job,
-                        .reader = {.find = schema_find, .guess = schema_guess, .arg = job}};
+    struct scan scan = {
+        .job = job,
+        .reader = {.find = schema_find,
+                   .guess = schema_guess,
+                   .find_owner = owner_find,
+                   .arg = job,
+                   .needs_certainty = (job->request.flags & STI_SERDE_CERTAIN) != 0}};
     struct expression_mistake mistake;
 
     scan.aborted = (const void *)cursor_get_bytes(&job->body, job->request.aborted_count *
                                                                   sizeof *scan.aborted);
     scan.topic = wire_get_blob(&job->body, NULL);
+    serde_reader_set_topic(&scan.reader, scan.topic != NULL ? scan.topic : "");
     scan.rows_pos = job->out.len;
     if ((job->request.flags & STI_SERDE_INTEGER_KEY) != 0) {
         scan.reader.as[SUBJECT_KEY] = SERDE_INTEGER;

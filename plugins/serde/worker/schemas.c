@@ -17,6 +17,7 @@ static uint64_t use_count;
 static struct answer {
     struct sti_schema_id id;
     const struct known_schema *schema; /* NULL: `err` says why there is none */
+    enum sti_schema_owner owners[SERDE_PARTS];
     struct sti_err err;
 } answers[SCHEMAS_MAX + SERDE_PARTS];
 
@@ -122,15 +123,30 @@ static void answer_get(struct answer *answer, bool is_guess)
     schema->used = ++use_count;
     answer->schema = schema->parsed != NULL ? schema : NULL;
     answer->err = schema->err;
+    memcpy(answer->owners, reply.owners, sizeof answer->owners);
+}
+
+/* @return the answer for an id, or else the first free one */
+static struct answer *answer_find(const struct job *job, const struct sti_schema_id *id)
+{
+    struct answer *answer = answers;
+
+    while (answer < answers + job->asked_count && !sti_schema_id_equal(&answer->id, id)) {
+        answer++;
+    }
+    return answer;
+}
+
+enum sti_schema_owner job_schema_owner(const struct job *job, const struct sti_schema_id *id,
+                                       bool is_key)
+{
+    return answer_find(job, id)->owners[!is_key];
 }
 
 const struct known_schema *job_schema(struct job *job, const struct sti_schema_id *id,
                                       bool is_guess, struct sti_err *err)
 {
-    struct answer *answer = answers;
-    while (answer < answers + job->asked_count && !sti_schema_id_equal(&answer->id, id)) {
-        answer++;
-    }
+    struct answer *answer = answer_find(job, id);
 
     if (answer == answers + job->asked_count) {
         *answer = (struct answer){.id = *id};

@@ -45,6 +45,9 @@ struct known_schema {
  * @param is_guess  see struct wire_need   @return NULL, and the reason */
 const struct known_schema *job_schema(struct job *job, const struct sti_schema_id *id,
                                       bool is_guess, struct sti_err *err);
+/* Whose schema that is, after job_schema has returned it. */
+enum sti_schema_owner job_schema_owner(const struct job *job, const struct sti_schema_id *id,
+                                       bool is_key);
 /* True if the job must end, so that the cache can be trimmed. */
 bool schemas_are_full(const struct job *job);
 /* If the cache is full, keep only its latest schemas. Call it between jobs. */

@@ -27,6 +27,9 @@ struct schema {
     struct serde_schema *parsed; /* NULL: there was a failure */
     struct sti_err failure;
     int64_t retry_at_ms;
+    json_t *versions; /* the objects with its subjects; NULL: the registry has not told */
+    json_t *asked;    /* NULL, or for each topic when to request those again */
+    struct sti_err versions_failure;
 };
 
 struct registry {
@@ -201,6 +204,19 @@ static int schema_fill(struct fetch *fetch, const json_t *document, struct schem
     return STI_OK;
 }
 
+/* Begin a pause if requests that began at `start_ms` have failed slowly. */
+static void outage_note(struct registry *registry, int64_t start_ms, int rc,
+                        const struct sti_err *err)
+{
+    int64_t end_ms = rest_now_ms(), spent_ms = end_ms - start_ms;
+    bool was_slow = spent_ms >= SLOW_MS || spent_ms > registry->config.timeout_ms / 2;
+
+    if (rc == STI_E_UNAVAILABLE && was_slow) {
+        registry->outage = *err;
+        registry->paused_until_ms = end_ms + PAUSE_MS;
+    }
+}
+
 static void schema_fetch(struct registry *registry, struct schema *schema)
 {
     int64_t start_ms = rest_now_ms();
@@ -222,13 +238,8 @@ static void schema_fetch(struct registry *registry, struct schema *schema)
     json_decref(fetch.paths);
     json_decref(fetch.texts);
 
-    int64_t end_ms = rest_now_ms(), spent_ms = end_ms - start_ms;
-    bool was_slow = spent_ms >= SLOW_MS || spent_ms > registry->config.timeout_ms / 2;
-    schema->retry_at_ms = end_ms + RETRY_MS;
-    if (rc == STI_E_UNAVAILABLE && was_slow) {
-        registry->outage = schema->failure;
-        registry->paused_until_ms = end_ms + PAUSE_MS;
-    }
+    schema->retry_at_ms = rest_now_ms() + RETRY_MS;
+    outage_note(registry, start_ms, rc, &schema->failure);
 }
 
 /* ---- the cache ------------------------------------------------------------------------------ */
@@ -244,6 +255,8 @@ static void schema_free(void *arg)
     struct schema *schema = arg;
 
     serde_schema_unref(schema->parsed);
+    json_decref(schema->versions);
+    json_decref(schema->asked);
     free(schema);
 }
 
@@ -309,6 +322,77 @@ static int registry_find(struct registry *registry, const struct sti_schema_id *
         char text[STI_GUID_TEXT_SIZE];
         rc = sti_err_set(err, schema->failure.code, "schema %s: %s", sti_schema_id_format(id, text),
                          schema->failure.msg);
+    }
+    pthread_mutex_unlock(&registry->mu);
+    return rc;
+}
+
+/* A registry that lacks this request, or refuses it, has not failed. */
+static void versions_fetch(struct registry *registry, struct schema *schema)
+{
+    char path[64];
+    json_t *versions = NULL;
+
+    if (rest_now_ms() < registry->paused_until_ms) {
+        schema->versions_failure = registry->outage;
+        return;
+    }
+
+    (void)snprintf(path, sizeof path, "schemas/ids/%u/versions?deleted=true", schema->id.number);
+    int64_t start_ms = rest_now_ms();
+    struct rest_request request = {.call.path = path,
+                                   .bytes_max = SCHEMA_BYTES_MAX,
+                                   .deadline_ms = start_ms + registry->config.timeout_ms};
+    int rc = rest_send(&registry->rest, &request, &versions, &schema->versions_failure);
+    schema->versions_failure.code = rc == STI_E_UNAVAILABLE ? rc : STI_OK;
+    outage_note(registry, start_ms, rc, &schema->versions_failure);
+
+    if (rc == STI_OK) {
+        registry->cache_bytes += schema->versions == NULL ? request.received : 0;
+        json_decref(schema->versions);
+        schema->versions = json_incref(versions);
+    }
+    json_decref(versions);
+}
+
+static enum sti_schema_owner owner_of(const struct schema *schema, const char *topic, bool is_key)
+{
+    enum sti_schema_owner owner = STI_OWNER_NONE;
+
+    for (size_t i = 0; i < json_array_size(schema->versions); i++) {
+        const json_t *subject = json_object_get(json_array_get(schema->versions, i), "subject");
+        if (json_is_string(subject)) {
+            (void)sti_schema_owner_add(&owner, json_string_value(subject), topic, is_key);
+        }
+    }
+    return owner;
+}
+
+static int registry_find_owner(struct registry *registry, const struct sti_schema_id *id,
+                               const char *topic, bool is_key, enum sti_schema_owner *out,
+                               struct sti_err *err)
+{
+    *out = STI_OWNER_NONE;
+    if (id->has_guid) { /* its subjects do not change the verdict */
+        return STI_OK;
+    }
+
+    pthread_mutex_lock(&registry->mu);
+    struct schema *schema = cache_get(registry, id);
+    *out = owner_of(schema, topic, is_key);
+
+    /* The topic may have got a subject since the last request. */
+    if (*out <= STI_OWNER_OTHER &&
+        rest_now_ms() >= json_integer_value(json_object_get(schema->asked, topic))) {
+        versions_fetch(registry, schema);
+        schema->asked = schema->asked != NULL ? schema->asked : xcheck(json_object());
+        (void)json_object_set_new(schema->asked, topic, json_integer(rest_now_ms() + RETRY_MS));
+        *out = owner_of(schema, topic, is_key);
+    }
+
+    int rc = schema->versions == NULL ? schema->versions_failure.code : STI_OK;
+    if (rc != STI_OK) {
+        (void)sti_err_set(err, rc, "schema %u: %s", id->number, schema->versions_failure.msg);
     }
     pthread_mutex_unlock(&registry->mu);
     return rc;
@@ -400,5 +484,6 @@ const struct registry_module registry_module = {.version = STREAMIT_VERSION,
                                                 .open = registry_open,
                                                 .close = registry_close,
                                                 .find = registry_find,
+                                                .find_owner = registry_find_owner,
                                                 .latest = registry_latest,
                                                 .call = registry_call};

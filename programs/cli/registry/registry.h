@@ -62,6 +62,10 @@ struct registry_module {
     int (*find)(struct registry *registry, const struct sti_schema_id *id, bool is_guess,
                 struct serde_schema **out, struct sti_err *err);
 
+    /* Like serde_reader.find_owner, after `find` has returned that schema. @thread any */
+    int (*find_owner)(struct registry *registry, const struct sti_schema_id *id, const char *topic,
+                      bool is_key, enum sti_schema_owner *out, struct sti_err *err);
+
     /* Request the id of the latest version of a subject.
      * @return STI_OK, STI_E_NOT_FOUND, STI_E_UNAVAILABLE @thread any */
     int (*latest)(struct registry *registry, const char *subject, uint32_t *id,

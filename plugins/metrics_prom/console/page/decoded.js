@@ -7,7 +7,7 @@ function partOf({reason, lacks_registry: lacksRegistry, text, format, id, guid, 
   if (reason) return {reason: `Not decoded: ${reason}`, lacksRegistry};
   if (!format) return {};
 
-  const caveat = more.lacks_names ? 'The registry sends no descriptor, so fields have numbers and guessed types' : null;
+  const caveat = more.lacks_names ? 'The registry sends no descriptor, so fields have numbers and guessed types' : more.warning;
   return {text, id, guid, message, caveat, isCut: more.is_cut,
     format: format === 'integer' ? format : `${format}, schema ${guid || id}`};
 }

@@ -16,7 +16,7 @@ extern "C" {
 
 #define STI_SCHEMAS_ID    "streamit.schemas"
 #define STI_SCHEMAS_MAJOR 1
-#define STI_SCHEMAS_MINOR 0
+#define STI_SCHEMAS_MINOR 1
 
 /* Who asks. A registry that has the node's rights applies them as in its REST API. Frozen. */
 struct sti_schema_caller {
@@ -46,7 +46,22 @@ struct sti_schema_query {
     uint64_t since_us;
     /* The id is probably binary data. Fail with STI_E_NOT_FOUND rather than begin a download. */
     bool avoids_download;
+
+    /* Since 1.1; see sti_schema_query_visit_subject. Optional. Before `visit`, it receives each
+     * subject that has the schema, and the id there. No right is checked, so show none to the
+     * client. It must not call the instance. */
+    void (*visit_subject)(void *arg, const char *subject, uint32_t id);
 };
+
+/* For a registry: report a subject, if the query asks for them. */
+static inline void sti_schema_query_visit_subject(const struct sti_schema_query *query,
+                                                  const char *subject, uint32_t id)
+{
+    if (query->struct_size > offsetof(struct sti_schema_query, visit_subject) &&
+        query->visit_subject != NULL) {
+        query->visit_subject(query->arg, subject, id);
+    }
+}
 
 /* The schema that a query names. */
 static inline struct sti_schema_id sti_schema_query_id(const struct sti_schema_query *query)

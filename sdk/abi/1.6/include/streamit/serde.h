@@ -31,7 +31,7 @@ extern "C" {
 
 #define STI_SERDE_ID    "streamit.serde"
 #define STI_SERDE_MAJOR 1
-#define STI_SERDE_MINOR 0
+#define STI_SERDE_MINOR 1
 
 /* ---- decoding */
 
@@ -45,7 +45,7 @@ struct sti_serde_part {
     const char *message; /* the full name of a Protobuf message, unless it is the first; else "" */
     const char *error;   /* why it is not decoded; else "" */
     const char *guid;    /* of the schema, if the record names it that way; else "" */
-    uint32_t schema_id;  /* otherwise; 0: none */
+    uint32_t schema_id;  /* otherwise; 0: none. Raw bytes have neither, but may have `error` */
     bool is_in_header;   /* the schema is named by a header, and `data` has no prefix */
     bool lacks_names;    /* the registry has sent no descriptor, so fields have numbers */
     /* With `error`: STI_E_UNSUPPORTED (the node has no registry), STI_E_NOT_FOUND (no such schema),
@@ -72,6 +72,11 @@ struct sti_serde_row {
 #define STI_SERDE_UNDECIDED 0x8u
 /* With it, also those whose fields the filter needs but that are not JSON, even if they match. */
 #define STI_SERDE_NOT_JSON 0x10u
+/* Since 1.1, for a key or value that only probably has a schema (streamit/schema_verdict.h). Do not
+ * decode it, and give it the status STI_E_PRECONDITION. */
+#define STI_SERDE_CERTAIN 0x20u
+/* Decode it as usual, but give the first such key and value a warning in `error`, with STI_OK. */
+#define STI_SERDE_WARNINGS 0x40u
 
 /* Decode the records of one partition. Without batches, it only checks the filter. */
 struct sti_serde_decode {
