@@ -706,6 +706,8 @@ static void handle(struct reader *r, const struct sti_records *records)
         c->seems_new[source - c->selection.sources] = false;
     }
 
+    serde_reader_set_topic(&r->shown, records->topic);
+
     /* One poll can fill many batches. If they take long, a rebalance must not wait for all. */
     do {
         done += (takes_all ? emit : emit_matches)(r, records, done, count - done);
