@@ -14,7 +14,7 @@
 #include <sys/param.h>
 #include <sys/random.h>
 
-#include "cli.h"
+#include "decoder.h"
 #include "lib/base/buffer.h"
 #include "lib/base/xalloc.h"
 
@@ -44,8 +44,11 @@ struct copy {
     struct sti_producer *producer;
     struct sti_producer_topic *target;
     struct sti_consumer *consumer;
-    struct buffer headers; /* struct sti_record_header, of one record */
-    size_t assigned;       /* partitions that this member has */
+    struct cli_decoder decoder;
+    struct serde_reader reader;
+    bool has_subject[SERDE_PARTS]; /* the target has one for its keys, and for its values */
+    struct buffer headers;         /* struct sti_record_header, of one record */
+    size_t assigned;               /* partitions that this member has */
     struct {
         uint64_t records, bytes;
         uint64_t since_us;   /* when it got its first record */
@@ -176,6 +179,35 @@ static void on_rebalance(void *arg, enum sti_rebalance what, const struct sti_as
 
 /* ---- records --------------------------------------------------------------------------------- */
 
+/* Refuse a key or value that the target's consumers could not decode. */
+static int schemas_check(struct copy *c, int32_t partition, const struct sti_record *record,
+                         struct sti_err *err)
+{
+    serde_reader_start(&c->reader, record);
+
+    for (int which = 0; which < SERDE_PARTS; which++) {
+        const char *name = expression_subject_names[which];
+        const struct serde_part *part =
+            c->has_subject[which] ? serde_reader_part(&c->reader, (enum expression_subject)which)
+                                  : NULL;
+        if (part == NULL || part->data == NULL || part->is_json) {
+            continue;
+        }
+
+        const struct sti_err *outage = serde_reader_outage(&c->reader);
+        if (outage != NULL) {
+            return sti_err_set(err, outage->code, "%s", outage->msg);
+        }
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "%.40s-%d, offset %lld: the %s fits no schema, but %.40s has one. "
+                           "`streamit consume | streamit produce` encodes JSON, and "
+                           "--schema-registry '' copies any bytes",
+                           c->source.topic, partition, (long long)record->offset, name,
+                           c->to_topic);
+    }
+    return STI_OK;
+}
+
 static int send_copy(struct copy *c, int32_t partition, const struct sti_record *record,
                      struct sti_err *err)
 {
@@ -225,7 +257,10 @@ static void send_copies(struct copy *c, const struct sti_records *records)
     }
 
     for (size_t i = 0; rc == STI_OK && i < count; i++) {
-        rc = send_copy(c, records->partition, &records->records[i], &err);
+        rc = schemas_check(c, records->partition, &records->records[i], &err);
+        if (rc == STI_OK) {
+            rc = send_copy(c, records->partition, &records->records[i], &err);
+        }
     }
 
     if (rc == STI_OK && count < records->count) {
@@ -337,10 +372,39 @@ static int consumer_open(struct copy *c, struct sti_err *err)
     return sti_consumer_subscribe(c->consumer, &subscription, err);
 }
 
+/* Find out whether the target has subjects. */
+static int subjects_find(struct copy *c, struct sti_err *err)
+{
+    const struct registry_module *module;
+    struct registry *registry;
+
+    int rc = cli_decoder_registry(&c->decoder, &module, &registry, err);
+    for (int which = 0; rc == STI_OK && which < SERDE_PARTS; which++) {
+        char subject[512];
+        (void)snprintf(subject, sizeof subject, "%s-%s", c->to_topic,
+                       expression_subject_names[which]);
+
+        rc = module->latest(registry, subject, &(uint32_t){0}, err);
+        c->has_subject[which] = rc == STI_OK;
+        rc = rc == STI_E_NOT_FOUND ? STI_OK : rc;
+    }
+    if (rc != STI_OK && rc != STI_E_UNSUPPORTED) {
+        return sti_err_wrap(err, rc,
+                            "the target may have a schema (--schema-registry '' ignores it)");
+    }
+
+    c->reader = cli_decoder_reader(&c->decoder);
+    serde_reader_set_topic(&c->reader, c->to_topic);
+    return STI_OK;
+}
+
 /* Open both sides of the copy. The caller closes them, also after an error. */
 static int copy_open(struct copy *c, struct sti_err *err)
 {
     int rc = cli_source_look_up(c->cli, &c->source, err);
+    if (rc == STI_OK) {
+        rc = subjects_find(c, err);
+    }
     if (rc != STI_OK) {
         return rc;
     }
@@ -426,9 +490,11 @@ static bool take_option(struct copy *c, int option, const char *value)
     case OPT_ID:
         c->id = value;
         return true;
-    default:
+    case OPT_COMPRESSION:
         c->config.codec = cli_word(c->cli, "compression", value, cli_codec_words);
         return c->config.codec >= 0;
+    default:
+        return cli_decoder_option(&c->decoder, option, value);
     }
 }
 
@@ -467,13 +533,19 @@ static int run(struct cli *cli, int argc, char **argv)
     c->cli = cli;
     c->from = (struct sti_assigned){.offset = STI_START_BEGINNING, .timestamp_ms = -1};
     c->interval_ms = 100;
+    c->decoder.is_strict = true;
     sti_producer_config_init(&c->config);
 
     int status = parse(c, argc, argv);
     if (status == CLI_CONTINUE) {
-        status = cli_connect(cli) == CLI_OK ? copy_run(c) : CLI_FAILED;
+        status = cli_decoder_open(cli, &c->decoder);
+        if (status == CLI_OK) {
+            status = cli_connect(cli) == CLI_OK ? copy_run(c) : CLI_FAILED;
+        }
     }
 
+    serde_reader_fini(&c->reader);
+    cli_decoder_close(&c->decoder);
     free(c->source.ends);
     free(c->headers.data);
     free(c);
@@ -499,6 +571,9 @@ static const struct cli_option copy_options[] = {
      "a name for this process. After a crash, a copy with the same name continues at once; others "
      "wait for about 10 s (default: copy-GROUP- and a random number)"},
     {"compression", "C", OPT_COMPRESSION, "none, gzip, snappy, lz4 or zstd (default none)"},
+    CLI_REGISTRY_OPTIONS(
+        "if the target has a subject in this registry, records without a schema are "
+        "refused (default: the cluster's own; '': none)"),
     {0},
 };
 const struct cli_command cli_copy = {

@@ -8,6 +8,7 @@
 #include <stdlib.h>
 #include <strings.h>
 
+#include "ask.h"
 #include "decoder.h"
 #include "lib/base/xalloc.h"
 #include "streamit/text.h"
@@ -19,6 +20,7 @@ enum {
     OPT_TYPE,
     OPT_REFERENCE,
     OPT_PERMANENT,
+    OPT_YES,
     OPT_DEFAULTS,
     OPT_FORCE,
     OPT_LEVEL,
@@ -49,7 +51,7 @@ struct job {
     json_t *references;
     json_t *schema; /* the body of a request, from the three above */
     char level[WORD_SIZE], policy[WORD_SIZE], mode[WORD_SIZE]; /* in upper case, or "" */
-    bool is_quiet, is_permanent, is_forced, wants_defaults;
+    bool is_quiet, is_permanent, is_confirmed, is_forced, wants_defaults;
 
     /* Of the last request. */
     json_t *response;
@@ -534,8 +536,60 @@ static int deletion_send(struct job *job, const char *query)
     return request(job, "DELETE", path, job->subject, NULL);
 }
 
+/* Fail if the topic of the subject has records. Nothing is known of those of an outside registry. */
+static int use_check(const struct job *job, struct sti_err *err)
+{
+    const char *dash = strrchr(job->subject, '-');
+    if (dash == NULL || job->decoder.own == NULL) {
+        return STI_OK;
+    }
+
+    char *name = xcheck(strndup(job->subject, (size_t)(dash - job->subject)));
+    struct sti_admin_description *topic = NULL;
+    int rc = sti_admin_describe_topic(job->cli->client, name, &topic, err);
+
+    for (size_t i = 0; rc == STI_OK && i < topic->partition_count; i++) {
+        if (topic->partitions[i].log_end < 0 ||
+            topic->partitions[i].log_end > topic->partitions[i].log_start) {
+            rc = sti_err_set(err, STI_E_PRECONDITION, "records of the topic %.100s may need it",
+                             name);
+        }
+    }
+
+    sti_admin_description_free(topic);
+    free(name);
+    return rc == STI_E_UNKNOWN_TOPIC || rc == STI_E_INVALID_ARGUMENT ? STI_OK : rc;
+}
+
+/* Ask before a permanent deletion. Without a terminal, a schema that is in use needs --yes. */
+static int permanent_confirm(struct job *job, struct sti_err *err)
+{
+    /* The deletion reports a subject that does not exist. */
+    if (request(job, NULL, "subjects/*/versions?deleted=true", job->subject, NULL) ==
+        STI_E_NOT_FOUND) {
+        return STI_OK;
+    }
+
+    int rc = use_check(job, err);
+    if (!cli_can_ask()) {
+        return rc == STI_OK ? rc : sti_err_wrap(err, rc, "nothing was deleted without --yes");
+    }
+
+    if (rc != STI_OK) {
+        cli_line(stderr, "warning: %s", err->msg);
+    }
+    return cli_ask("Delete permanently? Records with such a schema can never be decoded again.")
+               ? STI_OK
+               : sti_err_set(err, STI_E_CANCELLED, "nothing was deleted");
+}
+
 static int delete_run(struct job *job)
 {
+    struct sti_err err;
+    if (job->is_permanent && !job->is_confirmed && permanent_confirm(job, &err) != STI_OK) {
+        return cli_error(err.code, &err);
+    }
+
     /* The API deletes permanently only what is soft-deleted. */
     int rc = deletion_send(job, "");
     json_int_t code = number_of(job->response, "error_code");
@@ -651,6 +705,8 @@ static bool option_take(struct job *job, int option, const char *value)
         return job->is_quiet = true;
     case OPT_PERMANENT:
         return job->is_permanent = true;
+    case OPT_YES:
+        return job->is_confirmed = true;
     case OPT_DEFAULTS:
         return job->wants_defaults = true;
     case OPT_FORCE:
@@ -883,13 +939,15 @@ static const struct cli_option delete_options[] = {
     {"version", "V", OPT_VERSION, "only this version: a number, or latest"},
     {"permanent", NULL, OPT_PERMANENT,
      "also remove the schemas. Records that use them can no longer be decoded"},
+    {"yes", NULL, OPT_YES, "do not ask before --permanent"},
     CLI_IF_EXISTS_OPTION,
     REGISTRY_OPTIONS,
     {0},
 };
 const struct cli_command cli_schema_delete = {
     "schema delete", "delete a subject, or one of its versions",
-    "Without --permanent, the versions are hidden, and their ids still work.\n\n"
+    "Without --permanent, the versions are hidden, and their ids still work. With it, the command "
+    "asks first. Without a terminal, it needs --yes if the topic has records.\n\n"
     "Example:\n"
     "  streamit schema delete orders-value --version 1\n",
     run, delete_options};

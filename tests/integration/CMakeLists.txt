@@ -6,7 +6,7 @@ streamit_scripts(integration avro_values cli_decode cli_tasks conditional storag
 streamit_scripts(integration cli_many LABELS integration threads)
 streamit_scripts(integration cli_exec LABELS integration)
 streamit_scripts(integration protobuf_records LABELS integration)
-streamit_scripts(integration cli_grammar options schema_guide LABELS integration)
+streamit_scripts(integration cli_grammar options raw_or_schema schema_guide LABELS integration)
 streamit_scripts(integration cli_schemas console_filter console_subjects LABELS integration)
 streamit_scripts(integration cli_alter cli_shift saved_files LABELS integration)
 streamit_scripts(integration cli_completion LABELS integration release)
