@@ -195,7 +195,8 @@ static int on_start(struct sti_sink *sink, struct sti_err *err)
     fwd->site =
         (struct fwd_site){sink->host, sink->gateway, sink->gateway_self, sti_sink_wake, sink};
     fwd_origins_init(&fwd->origins, &fwd->site, fwd->conf->site);
-    fwd_schemas_init(&fwd->schemas, &fwd->site, &fwd->conf->registry);
+    fwd_trials_init(&fwd->trials, &fwd->site);
+    fwd_schemas_init(&fwd->schemas, &fwd->site, &fwd->trials, &fwd->conf->registry);
     return STI_OK;
 }
 
@@ -220,7 +221,7 @@ static void on_step(struct sti_sink *sink)
 {
     struct forwarder *fwd = fwd_of(sink);
 
-    if (fwd->schemas.outcome != NULL) {
+    if (fwd->schemas.outcome != NULL || fwd->schemas.awaits_guid) {
         (void)sti_sink_is_due(sink, sink->now_us + FWD_SCHEMAS_POLL_US);
     }
 

@@ -159,6 +159,7 @@ struct forwarder {
     struct fwd_site site;
     struct fwd_origins origins;
     struct fwd_schemas schemas;
+    struct fwd_trials trials;
 
     /* sources.c */
     uint32_t source_count;

@@ -164,6 +164,7 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     int rc = sti_sink_stop(self, deadline_ms, err);
     if (rc == STI_OK) {
+        fwd_trials_fini(&fwd_of(self)->trials);
         fwd_producers_abandon(self, deadline_ms);
     }
     return rc;
@@ -186,7 +187,12 @@ static const struct sti_requirement needs_gateway = {.struct_size = sizeof needs
                                                      .iface = STI_GATEWAY_ID,
                                                      .major = STI_GATEWAY_MAJOR,
                                                      .minor = 2};
-static const struct sti_requirement *const needs[] = {&needs_gateway, NULL};
+static const struct sti_requirement needs_serde = {.struct_size = sizeof needs_serde,
+                                                   .iface = STI_SERDE_ID,
+                                                   .major = STI_SERDE_MAJOR,
+                                                   .minor = STI_SERDE_MINOR,
+                                                   .flags = STI_NEED_OPTIONAL};
+static const struct sti_requirement *const needs[] = {&needs_gateway, &needs_serde, NULL};
 
 /* It is resident, because a thread of librdkafka may wait for a name server beyond `stop`. */
 STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {

@@ -5,7 +5,10 @@
 #ifndef STREAMIT_FORWARDER_KAFKA_READER_H
 #define STREAMIT_FORWARDER_KAFKA_READER_H
 
+#include <stdio.h>
+
 #include "streamit/gateway.h"
+#include "streamit/request.h"
 
 #define FWD_SECOND_US UINT64_C(1000000)
 
@@ -17,6 +20,22 @@ struct fwd_site {
     void (*wake)(void *user); /* arranges a step; any thread */
     void *user;
 };
+
+enum { FWD_PRINCIPAL_SIZE = 128 };
+
+/* A request with the rights of the plugin itself. It borrows `principal`. */
+static inline struct sti_request fwd_site_request(const struct fwd_site *site,
+                                                  char principal[FWD_PRINCIPAL_SIZE])
+{
+    (void)snprintf(principal, FWD_PRINCIPAL_SIZE, "Plugin:%s", site->host->instance);
+    return (struct sti_request){.struct_size = sizeof(struct sti_request),
+                                .principal = principal,
+                                .client_id = "",
+                                .peer = "",
+                                .listener = site->host->instance,
+                                .trace_id = "",
+                                .received_us = sti_now_us(site->host)};
+}
 
 /* The owner sets the first group of fields, and clears the rest. */
 struct fwd_reader {

@@ -125,7 +125,8 @@ static int response_take(struct fwd_registry *registry, json_t **answer, struct 
         *answer = json_array();
     } else if (!registry->asks_subjects && status == 200 && its_id > 0 && its_id <= INT32_MAX &&
                its_version > 0 && its_version <= INT32_MAX) {
-        *answer = json_pack("{s:I,s:I}", "id", its_id, "version", its_version);
+        *answer = json_pack("{s:I,s:I,s:O*}", "id", its_id, "version", its_version, "guid",
+                            json_object_get(json, "guid"));
     } else {
         rc = sti_err_set(err, STI_E_UNAVAILABLE, "HTTP %ld: %.235s", status,
                          message != NULL ? message : "this is not the response of a registry");

@@ -9,6 +9,7 @@
 #include <string.h>
 
 #include "streamit/alloc.h"
+#include "streamit/schemas.h"
 
 #define SCHEMAS_TOPIC "_schemas"
 
@@ -98,6 +99,7 @@ static bool is_current(struct fwd_schemas *schemas, struct fwd_schema_use *use, 
 {
     if (use->ticket != 0 && fwd_reader_has(&schemas->reader, use->ticket)) {
         use->known_end = use->asked_end;
+        use->known_us = use->asked_us;
         use->ticket = 0;
     }
     if (use->known_end.epoch == log_end.epoch && offset < use->known_end.offset) {
@@ -107,6 +109,7 @@ static bool is_current(struct fwd_schemas *schemas, struct fwd_schema_use *use, 
     if (use->ticket == 0) {
         use->ticket = fwd_reader_ticket(&schemas->reader);
         use->asked_end = log_end;
+        use->asked_us = sti_now_us(schemas->reader.site->host);
     }
     if (schemas->reader.error.code != STI_OK) {
         (void)sti_err_set(&use->error, STI_E_UNAVAILABLE, "cannot read " SCHEMAS_TOPIC ": %.200s",
@@ -122,38 +125,94 @@ static bool ends_with(const char *text, const char *suffix)
 }
 
 /* Choose the version for a key or value, and its subject at the centre: the one that a serializer
- * would use there. @return NULL if the ID does not count in this field */
+ * would use there. @return NULL if there are no subjects */
 static json_t *version_choose(json_t *subjects, const struct fwd_schema_use *use, int field,
-                              char subject[SUBJECT_SIZE])
+                              enum sti_schema_owner *owner, char subject[SUBJECT_SIZE])
 {
-    size_t len = strlen(use->topic);
-    const char *name;
-    json_t *version, *best = NULL;
-    int best_rank = 0;
+    const char *name, *best = NULL;
+    json_t *version;
 
+    *owner = STI_OWNER_NONE;
     json_object_foreach(subjects, name, version)
     {
-        bool has_topic = strncmp(name, use->topic, len) == 0 && name[len] == '-';
-        bool names_field = ends_with(name, suffixes[KEY]) || ends_with(name, suffixes[VALUE]);
-        int rank = names_field ? 1 : 2 + has_topic;
-
-        if (has_topic && strcmp(name + len, suffixes[field]) == 0) {
-            rank = 4;
-        }
-        if (rank <= best_rank || (field == KEY && ends_with(name, suffixes[VALUE]))) {
-            continue;
-        }
-
-        best = version;
-        best_rank = rank;
-        if (names_field || has_topic) {
-            (void)snprintf(subject, SUBJECT_SIZE, "%s%s", use->target,
-                           names_field ? suffixes[field] : name + len);
-        } else {
-            (void)snprintf(subject, SUBJECT_SIZE, "%s", name);
-        }
+        best = sti_schema_owner_add(owner, name, use->topic, field == KEY) ? name : best;
     }
-    return best;
+
+    if (*owner == STI_OWNER_RECORD) {
+        (void)snprintf(subject, SUBJECT_SIZE, "%s", best);
+    } else {
+        (void)snprintf(subject, SUBJECT_SIZE, "%s%s", use->target,
+                       *owner == STI_OWNER_TOPIC_RECORD ? strrchr(best, '-') : suffixes[field]);
+    }
+    return json_object_get(subjects, best);
+}
+
+struct guid_lookup {
+    struct sti_schema_query query;
+    uint32_t number;
+    int status;
+    struct sti_err err;
+};
+
+static void on_guid_schema(void *arg, const char *json)
+{
+    (void)arg, (void)json;
+}
+
+static void on_guid_subject(void *arg, const char *subject, uint32_t id)
+{
+    struct guid_lookup *lookup = arg;
+    (void)subject;
+
+    lookup->number = lookup->number == 0 ? id : lookup->number;
+}
+
+static void on_registry(void *arg, const struct sti_binding *binding)
+{
+    struct guid_lookup *lookup = arg;
+
+    /* Only the node's own registry has `browse`. */
+    if (binding->vtable->major == STI_SCHEMAS_MAJOR && sti_schemas_of(binding)->browse != NULL) {
+        lookup->status = sti_schemas_of(binding)->get(binding->self, &lookup->query, &lookup->err);
+    }
+}
+
+/* Get the ID of a GUID, or 0. The registry computes most GUIDs, so its topic lacks them.
+ * @return false if the record must wait */
+static bool guid_resolve(struct fwd_schemas *schemas, struct fwd_schema_use *use,
+                         const uint8_t *guid, uint32_t *number)
+{
+    const struct sti_host *host = schemas->reader.site->host;
+    char principal[FWD_PRINCIPAL_SIZE];
+
+    *number = 0;
+    if (json_object_size(schemas->by_id) == 0) {
+        return true;
+    }
+
+    const struct sti_request request = fwd_site_request(schemas->reader.site, principal);
+    struct guid_lookup lookup = {.query = {.struct_size = sizeof lookup.query,
+                                           .topic = use->topic,
+                                           .client = principal,
+                                           .visit = on_guid_schema,
+                                           .visit_subject = on_guid_subject,
+                                           .arg = &lookup,
+                                           .caller = {principal, request.peer, request.listener},
+                                           .guid = guid,
+                                           .since_us = use->known_us}};
+    host->each(host->ctx, STI_SCHEMAS_ID, on_registry, &lookup);
+    *number = lookup.number;
+
+    if (lookup.status == STI_E_THROTTLED) {
+        schemas->awaits_guid = true;
+    } else if (lookup.status != STI_OK && lookup.status != STI_E_NOT_FOUND) {
+        (void)sti_err_set(&use->error, lookup.status, "cannot look up its GUID: %.200s",
+                          lookup.err.msg);
+        use->known_us = sti_now_us(host); /* the registry tries again only for a later time */
+    } else {
+        return true;
+    }
+    return false;
 }
 
 /* ---- the schemas of the centre -------------------------------------------------------------- */
@@ -256,9 +315,11 @@ static const json_t *version_resolve(struct fwd_schemas *schemas, json_t *versio
     return NULL;
 }
 
-/* True if an ID that the site does not know names no schema at the centre either. */
-static bool is_raw(struct fwd_schemas *schemas, struct fwd_schema_use *use, int field, uint32_t id)
+/* True if bytes whose ID the site does not know are raw at the centre too. */
+static bool is_raw(struct fwd_schemas *schemas, struct fwd_schema_use *use, int field,
+                   const struct sti_schema_mark *mark)
 {
+    uint32_t id = mark->id.number;
     if (schemas->registry.conf->url == NULL || id == 0 || id > LOST_ID_MAX) {
         return true;
     }
@@ -270,37 +331,108 @@ static bool is_raw(struct fwd_schemas *schemas, struct fwd_schema_use *use, int 
         return false;
     }
 
+    /* Without the schema, nothing can be decoded. But that of a value hardly fits a key. */
+    enum sti_schema_owner owner = STI_OWNER_NONE;
+    bool may_fit = false;
     for (size_t i = 0; i < json_array_size(subjects); i++) {
         const char *subject = json_string_value(json_array_get(subjects, i));
-        if (field == VALUE || subject == NULL || !ends_with(subject, suffixes[VALUE])) {
-            (void)sti_err_set(
-                &use->error, STI_E_NOT_FOUND,
-                "its schema ID %u is not in this site's registry, and may mean another "
-                "schema at the centre. Import its schema here with that ID. For raw "
-                "bytes or the centre's IDs, set registry to \"same\"",
-                id);
-            return false;
+        if (subject != NULL) {
+            (void)sti_schema_owner_add(&owner, subject, use->target, field == KEY);
+            may_fit |= field == VALUE || !ends_with(subject, suffixes[VALUE]);
         }
     }
-    return true;
+    if (owner == STI_OWNER_NONE || sti_schema_judge(mark, owner, may_fit) == STI_SCHEMA_RAW) {
+        return true;
+    }
+
+    (void)sti_err_set(&use->error, STI_E_NOT_FOUND,
+                      "its schema ID %u is not in this site's registry, and may mean another "
+                      "schema at the centre. Import its schema here with that ID. For raw "
+                      "bytes or the centre's IDs, set registry to \"same\"",
+                      id);
+    return false;
 }
 
 /* ---- records -------------------------------------------------------------------------------- */
 
-/* Replace an ID of the site. One that is none stays. @return false if the record must wait */
-static bool id_translate(struct fwd_schemas *schemas, struct fwd_schema_use *use, int field,
-                         uint32_t *id)
-{
-    json_t *subjects = json_object_get(schemas->by_id, digits_of(*id).text);
-    char subject[SUBJECT_SIZE];
+/* A key or value on its way. */
+struct part {
+    const struct sti_record *record;
+    int32_t epoch;
+    int field;
+    struct sti_schema_mark mark;
+};
 
-    if (subjects == NULL) {
-        return is_raw(schemas, use, field, *id);
+/* True if a part whose ID has only subjects of other topics turns out to be raw. */
+static bool is_coincidence(struct fwd_schemas *schemas, struct fwd_schema_use *use,
+                           const struct part *part)
+{
+    bool fits[2] = {true, true};
+
+    if (sti_schema_judge(&part->mark, STI_OWNER_OTHER, false) == STI_SCHEMA_RAW &&
+        fwd_trial_run(schemas->trials, &use->trial, use->topic, part->record, part->epoch, fits,
+                      &use->error) != STI_OK) {
+        return false;
+    }
+    if (sti_schema_judge(&part->mark, STI_OWNER_OTHER, fits[part->field]) == STI_SCHEMA_RAW) {
+        return true;
     }
 
-    json_t *version = version_choose(subjects, use, field, subject);
-    if (version == NULL && json_object_size(subjects) > 0) {
-        return true;
+    (void)sti_err_set(
+        &use->error, STI_E_PRECONDITION,
+        "its schema ID %u belongs to another subject. If that is its schema, register "
+        "it here as %.60s%s. For raw bytes, forward the topic with registry = \"same\"",
+        part->mark.id.number, use->topic, suffixes[part->field]);
+    return false;
+}
+
+/* Read the answer of the centre. A GUID stays one if the centre has them. */
+static struct sti_schema_id centre_id_of(const json_t *answer, bool wants_guid)
+{
+    const char *text = wants_guid ? text_of(answer, "guid") : NULL;
+    struct sti_schema_id id = {.has_guid = true};
+    size_t count = 0;
+
+    for (; text != NULL && count < STI_GUID_LEN; text += 2) {
+        text += *text == '-';
+        if (strspn(text, "0123456789abcdefABCDEF") < 2) {
+            break;
+        }
+        id.guid[count++] = (uint8_t)strtoul((char[]){text[0], text[1], '\0'}, NULL, 16);
+    }
+    return count == STI_GUID_LEN
+               ? id
+               : (struct sti_schema_id){.number = (uint32_t)number_of(answer, "id")};
+}
+
+/* Replace the ID of a part that has a schema. @return false if the record must wait */
+static bool id_translate(struct fwd_schemas *schemas, struct fwd_schema_use *use,
+                         const struct part *part, struct sti_schema_id *id)
+{
+    uint32_t number = id->number;
+    if (id->has_guid && !guid_resolve(schemas, use, id->guid, &number)) {
+        return false;
+    }
+
+    json_t *subjects = json_object_get(schemas->by_id, digits_of(number).text);
+    enum sti_schema_owner owner;
+    char subject[SUBJECT_SIZE];
+    json_t *version = version_choose(subjects, use, part->field, &owner, subject);
+
+    /* The subjects of an ID that was deleted permanently are not known. */
+    enum sti_schema_verdict verdict =
+        sti_schema_judge(&part->mark, version == NULL ? STI_OWNER_OTHER : owner, true);
+    if (subjects == NULL || (version == NULL && verdict == STI_SCHEMA_RAW)) {
+        return is_raw(schemas, use, part->field, &part->mark);
+    }
+    if (version == NULL) {
+        (void)sti_err_set(&use->error, STI_E_NOT_FOUND,
+                          "its schema ID %u was deleted permanently: import that schema again",
+                          number);
+        return false;
+    }
+    if (verdict != STI_SCHEMA_CERTAIN) {
+        return verdict == STI_SCHEMA_RAW || is_coincidence(schemas, use, part);
     }
 
     if (schemas->registry.conf->url == NULL) {
@@ -308,46 +440,90 @@ static bool id_translate(struct fwd_schemas *schemas, struct fwd_schema_use *use
                           "its schema ID %u is from this site's registry, and would mean another "
                           "schema at the centre. Set the forwarder's option registry to the URL of "
                           "the centre's registry",
-                          *id);
-        return false;
-    }
-    if (version == NULL) {
-        (void)sti_err_set(&use->error, STI_E_NOT_FOUND,
-                          "its schema ID %u was deleted permanently: import that schema again",
-                          *id);
+                          number);
         return false;
     }
 
     const json_t *found = version_resolve(schemas, version, subject, 0, use);
-    *id = (uint32_t)number_of(found, "id");
-    return found != NULL;
+    if (found == NULL) {
+        return false;
+    }
+
+    use->last[part->field].change_count = schemas->change_count;
+    use->last[part->field].site_id = *id;
+    use->last[part->field].centre_id = *id = centre_id_of(found, id->has_guid);
+    return true;
 }
 
-static bool field_translate(struct fwd_schemas *schemas, struct fwd_schema_use *use, int field,
-                            const uint8_t **data, uint32_t len, void **copy)
+enum { ID_BYTES_MAX = 1 + STI_GUID_LEN, VARINT_BYTES_MAX = 10 };
+
+/* @return the number of bytes */
+static size_t id_put(uint8_t out[ID_BYTES_MAX], const struct sti_schema_id *id)
 {
-    const uint8_t *at = *data;
-    if (len < 5 || at[0] != 0) {
+    out[0] = id->has_guid;
+    if (id->has_guid) {
+        memcpy(out + 1, id->guid, STI_GUID_LEN);
+        return 1 + STI_GUID_LEN;
+    }
+
+    for (int i = 1; i <= 4; i++) {
+        out[i] = (uint8_t)(id->number >> (32 - 8 * i));
+    }
+    return 5;
+}
+
+/* Point the key, the value or the headers of a record to a copy with another ID.
+ * @return the copy */
+static void *id_replace(struct sti_record *record, const struct part *part,
+                        const struct sti_schema_id *id)
+{
+    const struct sti_schema_mark *mark = &part->mark;
+    const uint8_t **data = part->field == KEY ? &record->key : &record->value;
+    uint32_t *len = part->field == KEY ? &record->key_len : &record->value_len;
+    const uint8_t *rest = mark->payload;
+    uint8_t text[VARINT_BYTES_MAX + ID_BYTES_MAX];
+    size_t old_len = id_put(text, &mark->id), new_len = id_put(text, id);
+
+    /* The value of a header follows its length. */
+    if (mark->is_in_header) {
+        data = &record->headers;
+        len = &record->headers_len;
+        rest = mark->indexes;
+        old_len += sti_varint_put(text, (int64_t)(old_len + mark->indexes_len));
+
+        size_t varint_len = sti_varint_put(text, (int64_t)(new_len + mark->indexes_len));
+        new_len = varint_len + id_put(text + varint_len, id);
+    }
+
+    size_t before = (size_t)(rest - *data) - old_len, after = *len - before - old_len;
+    uint8_t *copy = sti_xcalloc(1, before + new_len + after);
+    memcpy(copy, *data, before);
+    memcpy(copy + before, text, new_len);
+    memcpy(copy + before + new_len, rest, after);
+
+    *data = copy;
+    *len = (uint32_t)(before + new_len + after);
+    return copy;
+}
+
+/* @param part  its record is the unchanged one */
+static bool part_translate(struct fwd_schemas *schemas, struct fwd_schema_use *use,
+                           struct part part, struct sti_record *record, void **copy)
+{
+    if (!sti_schema_mark_find(record, part.field == KEY, &part.mark)) {
         return true;
     }
 
-    uint32_t site_id = (uint32_t)at[1] << 24 | (uint32_t)at[2] << 16 | (uint32_t)at[3] << 8 | at[4];
-    uint32_t id = site_id;
-    if (use->last[field].site_id == id && use->last[field].change_count == schemas->change_count) {
-        id = use->last[field].centre_id;
-    } else if (!id_translate(schemas, use, field, &id)) {
+    struct sti_schema_id id = part.mark.id;
+    if (use->last[part.field].change_count == schemas->change_count &&
+        sti_schema_id_equal(&use->last[part.field].site_id, &id)) {
+        id = use->last[part.field].centre_id;
+    } else if (!id_translate(schemas, use, &part, &id)) {
         return false;
     }
-    use->last[field].change_count = schemas->change_count;
-    use->last[field].site_id = site_id;
-    use->last[field].centre_id = id;
 
-    if (id != site_id) {
-        uint8_t *bytes = memcpy(sti_xcalloc(1, len), at, len);
-        for (int i = 1; i <= 4; i++) {
-            bytes[i] = (uint8_t)(id >> (32 - 8 * i));
-        }
-        *data = *copy = bytes;
+    if (!sti_schema_id_equal(&id, &part.mark.id)) {
+        *copy = id_replace(record, &part, &id);
     }
     return true;
 }
@@ -373,9 +549,12 @@ bool fwd_schemas_translate(struct fwd_schemas *schemas, struct fwd_schema_use *u
         return true;
     }
 
+    const struct sti_record stored = *record;
+    const struct part key = {.record = &stored, .epoch = log_end.epoch, .field = KEY};
+    const struct part value = {.record = &stored, .epoch = log_end.epoch, .field = VALUE};
     if (is_current(schemas, use, record->offset, log_end) &&
-        field_translate(schemas, use, KEY, &record->key, record->key_len, &copies[KEY]) &&
-        field_translate(schemas, use, VALUE, &record->value, record->value_len, &copies[VALUE])) {
+        part_translate(schemas, use, key, record, &copies[KEY]) &&
+        part_translate(schemas, use, value, record, &copies[VALUE])) {
         return true;
     }
 
@@ -388,13 +567,14 @@ bool fwd_schemas_translate(struct fwd_schemas *schemas, struct fwd_schema_use *u
 /* ---- all together --------------------------------------------------------------------------- */
 
 void fwd_schemas_init(struct fwd_schemas *schemas, const struct fwd_site *site,
-                      const struct fwd_registry_conf *conf)
+                      struct fwd_trials *trials, const struct fwd_registry_conf *conf)
 {
     *schemas = (struct fwd_schemas){.reader = {.site = site,
                                                .topic = SCHEMAS_TOPIC,
                                                .rights = STI_RIGHT_READ,
                                                .apply = record_apply},
                                     .registry.conf = conf,
+                                    .trials = trials,
                                     .by_id = json_object(),
                                     .by_name = json_object(),
                                     .centre = json_object(),
@@ -437,6 +617,10 @@ bool fwd_schemas_poll(struct fwd_schemas *schemas, uint64_t now_us)
 {
     bool has_news = fwd_reader_poll(&schemas->reader, now_us);
 
+    if (atomic_exchange(&schemas->trials->has_news, false) || schemas->awaits_guid) {
+        schemas->awaits_guid = false;
+        has_news = true;
+    }
     if (schemas->outcome != NULL && call_poll(schemas, now_us)) {
         has_news = true;
     }

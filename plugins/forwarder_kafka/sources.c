@@ -102,6 +102,7 @@ void fwd_source_revoked(struct sti_sink_partition *part)
     flights_drop(source);
     fwd_report_skipped(fwd, source);
     fwd_origin_release(source->origin);
+    fwd_trial_release(source->schemas.trial);
     fwd->source_count--;
     free(source->target);
 }
@@ -346,7 +347,12 @@ static bool record_send(struct forwarder *fwd, struct fwd_source *source,
         return false;
     }
 
+    struct fwd_span used = *span;
     int32_t slot = fwd_route_slot(source->route, record, source->spread, span->partition_count);
+    if (slot >= count) {
+        used = fwd_span_divert(span, slot, count);
+        slot = fwd_route_slot(source->route, record, source->spread, count);
+    }
     if (!fwd_route_is_open(source->route, slot, fwd->sink.now_us)) {
         source->awaited_slot = slot;
         return false;
@@ -358,7 +364,7 @@ static bool record_send(struct forwarder *fwd, struct fwd_source *source,
                                      .previous = source->taken,
                                      .timestamp = record->timestamp,
                                      .slot = slot};
-    fwd_origin_format(&fwd->origins, source->origin, span, mark, origin);
+    fwd_origin_format(&fwd->origins, source->origin, &used, mark, origin);
     struct fwd_flight *flight = flight_send(fwd, source, &model, record, origin);
     if (flight == NULL) {
         return false;

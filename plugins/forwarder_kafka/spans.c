@@ -36,14 +36,25 @@ const struct fwd_span *fwd_spans_find(const struct fwd_spans *spans, struct fwd_
         return NULL;
     }
 
-    /* A topic with fewer partitions is another one, so it has no copy of the record. */
+    /* Also with fewer partitions, the centre may have a copy: a producer that did not know of the new
+     * topic yet may have sent it there. */
     const struct fwd_span *span = &spans->items[rank - 1];
-    bool may_grow = is_unsent && rank == spans->count;
-    if (span->partition_count == 0 || partition_count < span->partition_count ||
-        (partition_count > span->partition_count && may_grow)) {
+    bool may_change = is_unsent && rank == spans->count;
+    if (span->partition_count == 0 || (partition_count != span->partition_count && may_change)) {
         return NULL;
     }
     return span;
+}
+
+struct fwd_span fwd_span_divert(const struct fwd_span *span, int32_t slot, int32_t partition_count)
+{
+    struct fwd_span diverted = *span;
+    char *random = diverted.id + FWD_CLUSTER_DIGITS;
+    unsigned long long change = (unsigned long long)slot << 24 | (unsigned)partition_count;
+
+    (void)snprintf(random, sizeof diverted.id - FWD_CLUSTER_DIGITS, "%012llx",
+                   (strtoull(random, NULL, 16) ^ change) & 0xffffffffffff);
+    return diverted;
 }
 
 /* Put a span in its place. It replaces one with the same beginning. */

@@ -50,6 +50,9 @@ struct fwd_spans {
  * @return NULL if the record needs a new span */
 const struct fwd_span *fwd_spans_find(const struct fwd_spans *spans, struct fwd_mark record,
                                       int32_t partition_count, bool is_unsent);
+/* The span for the records of a partition that the centre no longer has. They join partitions that
+ * may have later records of their span, so they need another ID. It is the same in each attempt. */
+struct fwd_span fwd_span_divert(const struct fwd_span *span, int32_t slot, int32_t partition_count);
 /* Add the span that a record needs. @return true if no other span has had that record */
 bool fwd_spans_add(struct fwd_spans *spans, struct fwd_mark record, int32_t partition_count,
                    const char *id);

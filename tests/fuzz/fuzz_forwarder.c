@@ -19,7 +19,7 @@ static void spans_check(const uint8_t *data, size_t len)
     char *text = fwd_spans_format(&spans);
     fwd_spans_parse(&spans, text, strlen(text));
     const struct fwd_span *span = fwd_spans_find(&spans, record, 3, true);
-    FUZZ_EXPECT(spans.count <= FWD_SPANS_MAX && span != NULL && span->partition_count <= 3);
+    FUZZ_EXPECT(spans.count <= FWD_SPANS_MAX && span != NULL);
     free(text);
     free(spans.items);
 }
@@ -54,7 +54,7 @@ static void schemas_check(const uint8_t *data, size_t len)
     struct fwd_schemas schemas;
 
     /* While a call seems to run, no other one begins. */
-    fwd_schemas_init(&schemas, &site, &conf);
+    fwd_schemas_init(&schemas, &site, &(struct fwd_trials){0}, &conf);
     schemas.outcome = json_object();
 
     for (size_t at = 0, end; at < len; at = end + 1) {

@@ -66,6 +66,24 @@ class Origins(ForwarderCase):
         ]
         self.assertEqual([max(each) > 2 for each in partitions], [False, True])
 
+    def test_records_keep_their_origins_when_the_centre_has_fewer_partitions(self):
+        self.start_centre()
+        self.start_site(partitions=1)
+        self.send(0, 50)
+        before = {number_of(record): record for record in self.read_centre()}
+
+        self.cli(self.centre, "topic", "delete", "sales", "--yes")
+        self.create(self.centre, "sales", 2)
+        self.site.stop()
+        self.site.start()
+        self.cli(self.site, "group", "reset", GROUP, "--topic", "sales", "--to", "beginning")
+        self.wait_acknowledged(50)
+
+        self.assert_taken_once(50)
+        for record in self.read_centre():
+            old = before[number_of(record)]
+            self.assertEqual(record == old, old.partition < 2)
+
     def test_only_a_record_of_this_very_site_is_a_loop(self):
         self.start_centre()
         self.start_site(partitions=1)

@@ -2,6 +2,7 @@
 """A forwarded record has the same schema at the centre as at its site, or it waits."""
 
 import os
+import uuid
 
 import certificates
 import harness
@@ -64,6 +65,39 @@ class Schemas(SchemaCase):
             [(each.key, each.value) for each in self.read_centre("shop.sales")],
             [tuple(plain.values()), (framed(key["id"]), framed(value["id"]))],
         )
+
+    def test_ids_and_guids_in_headers_are_replaced(self):
+        self.at_centre.register("orders-value", UNRELATED)
+        self.start_site(partitions=1, registry=self.url)
+        with Api(self.site) as api:
+            number = framed(api.register("sales-value", ROOM), b"")
+            api.register("sales-key", '"int"')
+            guid = b"\1" + uuid.UUID(api.get("/subjects/sales-key/versions/1")["guid"]).bytes
+
+        def row(value_id):
+            headers = [("a", b"b"), ("__value_schema_id", value_id + b"\0"), ("__key_schema_id", guid), ("c", b"d")]
+            return {"key": b"\2", "value": b"\4", "headers": headers}
+
+        produce(self.site.kafka, "sales", [row(number), {"value": b"\1" * 20}])
+        self.wait_acknowledged(2)
+        its_id = self.at_centre.get("/subjects/shop.sales-value/versions/1")["id"]
+        self.assertEqual(self.at_centre.get("/subjects/shop.sales-key/versions/1")["schema"], '"int"')
+        self.assertEqual(
+            [each.headers for each in self.read_centre("shop.sales")], [row(framed(its_id, b""))["headers"], []]
+        )
+
+    def test_the_id_of_another_topic_is_never_replaced(self):
+        self.at_centre.register("orders-value", UNRELATED)
+        self.start_site(partitions=1, registry=self.url)
+        with Api(self.site) as api:
+            other = api.register("rooms-value", ROOM)
+            raw = [framed(other, b"\x80\x80\x01"), framed(other, b"\2 and more")]
+            produce(self.site.kafka, "sales", [{"value": value} for value in (*raw, framed(other, b"\2"))])
+            self.wait_condition("forwarder_schema_waits", 'another subject.* sales-value.*"same"')
+            api.register("sales-value", ROOM)
+
+        self.wait_acknowledged(3)
+        self.assertEqual([each.value for each in self.read_centre("shop.sales")], [*raw, framed(2, b"\2")])
 
     def test_an_id_that_only_the_centre_knows_waits(self):
         """A producer may remember it from the site's last disk."""

@@ -48,9 +48,13 @@ static void test_only_unsent_records_follow_a_growing_topic(void **state)
     assert_int_equal(span_of(&spans, 0, 9, 8, false).partition_count, 3);
     assert_string_equal(span_of(&spans, 0, 10, 8, false).id, grown.id);
 
-    struct fwd_span shrunk = span_of(&spans, 0, 10, 2, false);
-    assert_int_equal(shrunk.partition_count, 2);
-    assert_string_not_equal(shrunk.id, grown.id);
+    /* With fewer partitions, only the records of the missing ones get another origin. */
+    assert_string_equal(span_of(&spans, 0, 10, 2, false).id, grown.id);
+    struct fwd_span third = fwd_span_divert(&grown, 2, 2), fourth = fwd_span_divert(&grown, 3, 2);
+    assert_string_not_equal(third.id, grown.id);
+    assert_string_not_equal(third.id, fourth.id);
+    assert_int_equal(strlen(third.id), FWD_SPAN_ID_LEN);
+    assert_int_equal(span_of(&spans, 0, 11, 2, true).partition_count, 2);
     free(spans.items);
 }
 
