@@ -17,7 +17,7 @@ add_subdirectory(protobuf)
 
 
 # ---- the registry
-streamit_plugin(schema_registry plugin.c addition.c api.c avro_identity.c deletion.c guid.c metadata.c queries.c records.c
+streamit_plugin(schema_registry plugin.c addition.c api.c avro_identity.c deletion.c guid.c issuer.c metadata.c queries.c records.c
   registration.c registry.c schema_body.c services.c settings.c state.c support.c topic.c worker.c
   LINK schema_registry_json schema_registry_protobuf streamit_batch PkgConfig::JANSSON PkgConfig::NETTLE)
 

@@ -118,6 +118,7 @@ static int start(void *self, struct sti_err *err)
         return rc;
     }
 
+    sr_issuer_init(&registry->topic.issuer, host);
     metrics_create(registry);
     host->resource_add(host->ctx, &registry->meter);
 

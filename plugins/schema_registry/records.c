@@ -163,6 +163,7 @@ void sr_record_clear(struct sr_record *record)
 {
     sr_buffer_clear(&record->key);
     sr_buffer_clear(&record->value);
+    record->settles_ids = false;
 }
 
 static void record_begin(struct sr_record *record, const char *old_key, const char *keytype,
@@ -243,6 +244,7 @@ void sr_record_deleted_id(struct sr_record *record, struct sr_deleted_id deleted
 void sr_record_continuation(struct sr_record *record, int32_t highest_id)
 {
     record_begin(record, NULL, "NOOP", "streamit.continued", 0);
+    record->settles_ids = true;
 
     sr_buffer_put(&record->value, "{");
     sr_buffer_number(&record->value, "highestId", highest_id);

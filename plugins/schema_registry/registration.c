@@ -377,7 +377,7 @@ static enum sr_step version_add(struct sr_request *request)
                                      "and send {\"id\": ID} with PUT /next-id");
     }
 
-    int32_t highest_id = sr_topic_highest_id(request->registry);
+    int64_t id = sr_topic_next_id(request->registry);
     struct sr_entry *entry = entry_of_outcome(request);
 
     /* A version without metadata of its own inherits that of the one before. */
@@ -394,12 +394,13 @@ static enum sr_step version_add(struct sr_request *request)
 
     if (known != NULL) {
         step = version_append(request, known, SR_UNSET);
-    } else if (highest_id == INT32_MAX) {
+    } else if (id > INT32_MAX) {
         step = sr_reject(request, SR_NOT_PERMITTED, "the registry has no schema id left");
     } else {
-        entry->id = highest_id + 1;
+        entry->id = (int32_t)id;
         guid_choose(state, entry);
         step = version_append(request, entry, SR_UNSET);
+        request->record.settles_ids = step == SR_APPEND;
     }
 
     sr_entry_release(entry);

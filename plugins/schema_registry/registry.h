@@ -19,6 +19,7 @@
 
 #include <pthread.h>
 
+#include "issuer.h"
 #include "streamit/http.h"
 #include "streamit/schemas.h"
 #include "streamit/validator.h"
@@ -154,7 +155,9 @@ struct sr_topic {
     struct sti_err failure;
 
     struct sti_gateway_reservation *reservation;
-    bool lacks_start;  /* the first records were deleted before the state was loaded */
+    bool lacks_start; /* the first records were deleted before the state was loaded */
+    struct sr_issuer issuer;
+    struct sr_signatures signatures, loading_signatures;
     int32_t former_id; /* the highest id of all states that this one has replaced */
 
     bool is_foreign; /* it has other settings, so the registry is read-only */
@@ -171,6 +174,8 @@ int sr_topic_reserve(struct sr_registry *registry, struct sti_err *err);
 bool sr_topic_has_lost_ids(const struct sr_registry *registry);
 /* The highest id that this node knows to have been given out. */
 int32_t sr_topic_highest_id(const struct sr_registry *registry);
+/* The id for a new schema. It may be above INT32_MAX. */
+int64_t sr_topic_next_id(const struct sr_registry *registry);
 /* Run the gateway's callbacks. This applies records. */
 void sr_topic_poll(struct sr_registry *registry);
 /* Begin what the tickets of this turn need. */

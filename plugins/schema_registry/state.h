@@ -227,6 +227,7 @@ int sr_state_apply(struct sr_state *state, const struct sti_record *record, stru
 /* A record to append. It is a tombstone if `value` is empty. */
 struct sr_record {
     struct sti_string key, value;
+    bool settles_ids; /* after it, the state's highest id is above all that are in use */
 };
 
 /* Each of these replaces the content of `record`. `old` is what the record replaces, or NULL. */

@@ -87,6 +87,11 @@ static void reading_begin(struct sr_registry *registry, enum sr_reading stage)
     topic->stage = stage;
     topic->must_resend = true;
     if (stage == SR_READING) {
+        struct sti_gateway_topic_info info = {.struct_size = sizeof info};
+        (void)registry->gateway->find_topic(registry->gateway_self, SR_TOPIC, &info);
+        sr_issuer_set_topic(&topic->issuer, registry->host, info.id);
+
+        topic->loading_signatures = (struct sr_signatures){0};
         topic->loading = sr_state_new(&registry->key);
         topic->loading_since_us = sti_now_us(registry->host);
         topic->loading_next = 0;
@@ -117,6 +122,13 @@ int32_t sr_topic_highest_id(const struct sr_registry *registry)
 {
     int32_t id = registry->state->highest_id;
     return id > registry->topic.former_id ? id : registry->topic.former_id;
+}
+
+int64_t sr_topic_next_id(const struct sr_registry *registry)
+{
+    bool is_behind = sr_signatures_are_behind(&registry->topic.signatures);
+    return (int64_t)sr_topic_highest_id(registry) + 1 +
+           (is_behind ? sr_issuer_gap(registry->host) : 0);
 }
 
 static void loss_report(struct sr_registry *registry)
@@ -167,6 +179,7 @@ static void on_record(void *user, uint64_t tag, const char *name, int32_t partit
     if (topic->loading != NULL) {
         loading_move(topic, record->offset);
         rc = sr_state_apply(topic->loading, record, &err);
+        sr_signatures_note(&topic->loading_signatures, &topic->issuer, record);
         topic->loading_next++;
     } else if (record->offset != topic->next) {
         reading_restart(registry, "records were removed before this node has read them");
@@ -175,6 +188,7 @@ static void on_record(void *user, uint64_t tag, const char *name, int32_t partit
         pthread_mutex_lock(&registry->state_mu);
         rc = sr_state_apply(registry->state, record, &err);
         pthread_mutex_unlock(&registry->state_mu);
+        sr_signatures_note(&topic->signatures, &topic->issuer, record);
         topic->next++;
     }
 
@@ -248,6 +262,7 @@ static bool position_reached(struct sr_registry *registry, uint64_t ticket, int6
             return false;
         }
         topic->must_resend = topic->lacks_start = false;
+        topic->signatures = (struct sr_signatures){0};
         state_replace(registry, sr_state_new(&registry->key), 0);
         foreign_set(registry, NULL);
         return true;
@@ -281,6 +296,7 @@ static bool position_reached(struct sr_registry *registry, uint64_t ticket, int6
             STI_F_UINT("duration_ms", load_us / 1000));
     state_replace(registry, topic->loading, position);
     topic->loading = NULL;
+    topic->signatures = topic->loading_signatures;
     topic->lacks_start = registry->gateway->skipped_to(topic->client, topic->tag, 0) > 0;
     return true;
 }
@@ -373,18 +389,24 @@ static void append_publish(struct sr_registry *registry)
     char offset[24];
     int len = snprintf(offset, sizeof offset, "%" PRId64, append->offset);
 
-    const struct sti_record_header expected = {.name = STI_GATEWAY_OFFSET_HEADER,
-                                               .name_len = sizeof STI_GATEWAY_OFFSET_HEADER - 1,
-                                               .value = offset,
-                                               .value_len = (uint32_t)len};
+    const char *signature = registry->topic.issuer.text;
+    bool signs = record->settles_ids || !sr_signatures_are_behind(&registry->topic.signatures);
+    const struct sti_record_header headers[] = {{.name = STI_GATEWAY_OFFSET_HEADER,
+                                                 .name_len = sizeof STI_GATEWAY_OFFSET_HEADER - 1,
+                                                 .value = offset,
+                                                 .value_len = (uint32_t)len},
+                                                {.name = SR_ISSUER_HEADER,
+                                                 .name_len = sizeof SR_ISSUER_HEADER - 1,
+                                                 .value = signature,
+                                                 .value_len = (uint32_t)strlen(signature)}};
     const struct sti_gateway_message message = {.struct_size = sizeof message,
                                                 .topic = SR_TOPIC,
                                                 .key = record->key.data,
                                                 .key_len = record->key.len,
                                                 .value = record->value.data,
                                                 .value_len = record->value.len,
-                                                .headers = &expected,
-                                                .header_count = 1};
+                                                .headers = headers,
+                                                .header_count = signs ? 2 : 1};
     struct sti_err err = {.msg = "the node is busy"};
 
     append->stage = SR_PUBLISHING;

@@ -103,7 +103,7 @@ class MovingIn(mirrors.MirrorCase):
 
     def check_moved(self, expected):
         self.assertEqual(self.content(self.new), expected)
-        self.assertEqual(self.new.register("next", record("Next")), self.highest + 1)
+        self.assertGreater(self.new.register("next", record("Next")), self.highest)
         self.assertEqual(self.new.refusal("e-value", record(a="int"))["error_code"], 409)
         self.assertEqual(self.new.code("DELETE", "/subjects/item.proto"), 42206)
 

@@ -514,11 +514,12 @@ class Topic(RegistryCase):
         self.assertRegex(self.doctor(), "read-only.*(flush.policy|append.mode)")
 
         self.cli(self.host, "topic", "alter", "_schemas", *OUR_SETTINGS)
-        self.assertEqual(api.register("s", record(a="int", c=("int", 1))), 18)
+        first = api.register("s", record(a="int", c=("int", 1)))
+        self.assertGreater(first, 1017)  # the other registry may have given out more
         self.assertNotIn("read-only", self.doctor())
         self.assertIn("cannot be parsed", api.refusal("broken", V1)["message"])
         self.assertIn("ruleSet", api.refusal("ruled", record("R", "new", a="string"))["message"])
-        self.assertEqual(api.register("plain", OTHER), 19)
+        self.assertEqual(api.register("plain", OTHER), first + 1)
 
         # A tombstone must have the key of the record that it removes, byte for byte.
         api.ok("DELETE", "/subjects/gone?permanent=true")

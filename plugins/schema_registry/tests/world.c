@@ -303,7 +303,10 @@ static void records_deliver(struct sti_gateway_client *client)
                                               .key = (const uint8_t *)stored->key,
                                               .key_len = stored->key_len,
                                               .value = (const uint8_t *)stored->value,
-                                              .value_len = stored->value_len};
+                                              .value_len = stored->value_len,
+                                              .headers = stored->headers,
+                                              .headers_len = stored->headers_len,
+                                              .header_count = stored->headers_len > 0};
             client->position = stored->offset + 1;
             client->callbacks->record(client->user, tag, SR_TOPIC, 0, &record);
         }
@@ -377,6 +380,20 @@ static void gateway_close(struct sti_gateway_client *client)
     free(client);
 }
 
+/* Append the name or the value of a header. */
+static void header_add(struct world_record *record, const void *data, uint32_t len)
+{
+    record->headers_len += (uint32_t)sti_varint_put(record->headers + record->headers_len, len);
+    memcpy(record->headers + record->headers_len, data, len);
+    record->headers_len += len;
+}
+
+static int gateway_find_topic(void *self, const char *topic, struct sti_gateway_topic_info *out)
+{
+    (void)self, (void)topic, (void)out;
+    return STI_OK;
+}
+
 static int gateway_publish(struct sti_gateway_client *client,
                            const struct sti_gateway_message *message, uint64_t tag,
                            struct sti_err *err)
@@ -388,6 +405,11 @@ static int gateway_publish(struct sti_gateway_client *client,
     client->record = record_of(message->key, message->key_len, message->value, message->value_len);
     if (message->header_count > 0) {
         client->record.offset = strtoll(message->headers[0].value, NULL, 10);
+    }
+    if (message->header_count > 1) {
+        const struct sti_record_header *header = &message->headers[1];
+        header_add(&client->record, header->name, header->name_len);
+        header_add(&client->record, header->value, header->value_len);
     }
     return STI_OK;
 }
@@ -475,6 +497,7 @@ static void gateway_audit(void *self, const struct sti_gateway_access *access)
 }
 
 static const struct sti_gateway gateway = {.close = gateway_close,
+                                           .find_topic = gateway_find_topic,
                                            .poll = gateway_poll,
                                            .publish = gateway_publish,
                                            .subscribe = gateway_subscribe,
@@ -626,6 +649,12 @@ static bool timer_fire(struct world_node *node)
     return true;
 }
 
+static void host_cluster_id(void *ctx, char id[STI_CLUSTER_ID_LEN + 1])
+{
+    (void)ctx;
+    id[0] = '\0';
+}
+
 static void node_start(struct world_node *node)
 {
     void *self;
@@ -637,6 +666,7 @@ static void node_start(struct world_node *node)
                                    .log = host_log,
                                    .clock_us = host_clock,
                                    .random = host_random,
+                                   .cluster_id = host_cluster_id,
                                    .post = host_post,
                                    .timer_arm = host_timer_arm,
                                    .timer_cancel = host_timer_cancel,

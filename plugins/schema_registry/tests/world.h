@@ -17,6 +17,8 @@ struct world_record {
     int64_t offset;
     char *key, *value; /* NULL: null */
     uint32_t key_len, value_len;
+    uint8_t headers[192]; /* encoded: the second one of its message */
+    uint32_t headers_len;
 };
 
 /* An HTTP request with its response. */
