@@ -12,6 +12,7 @@
  * record, and verify.c checks the partitions that run.
  */
 #include "mirror.h"
+#include "schemas.h"
 
 enum { BATCH_BYTES = 512 << 10, POLL_MS = 50 };
 
@@ -236,11 +237,10 @@ static void comparison_repeat(struct mirror *m, struct partition *part)
 static void connections_check(struct mirror *m)
 {
     (void)rd_kafka_poll(m->source.consumer, 0);
-    if (!m->source.has_failed) {
+    if (!atomic_exchange(&m->source.has_failed, false)) {
         return;
     }
 
-    m->source.has_failed = false;
     m->link.disturbed_ms = now_ms();
     HASH_FOR_EACH (topic, &m->topics, struct topic, node) {
         for (int32_t i = 0; i < topic->partition_count; i++) {
@@ -381,6 +381,12 @@ static bool on_record(struct mirror *m, struct partition *part, rd_kafka_message
     int rc = source_record(m, message, &record, &err);
     if (rc == STI_OK && part->comparing) {
         rc = compare(m, part, record.offset, &record, &err);
+    }
+    if (rc == STI_OK && !part->comparing) {
+        rc = schemas_check_record(m, part, &record, &err);
+        if (rc != STI_OK) { /* the records before it are fine */
+            run_flush(m);
+        }
     }
 
     bool continues = run->count > 0 && run->part == part;

@@ -108,10 +108,25 @@ static rd_kafka_resp_err_t on_response(rd_kafka_t *client, int fd, const char *n
     return RD_KAFKA_RESP_ERR_NO_ERROR;
 }
 
+/* From version 2.12 on, librdkafka reports no error for a connection that a broker has closed. */
+static rd_kafka_resp_err_t on_state(rd_kafka_t *client, int32_t broker, const char *protocol,
+                                    const char *name, int port, const char *state, void *arg)
+{
+    struct mirror *m = arg;
+    (void)protocol, (void)name, (void)port;
+
+    /* It closes the connections of the first contact itself. They have no broker's id. */
+    if (client == m->source.consumer && broker >= 0 && strcmp(state, "DOWN") == 0) {
+        m->source.has_failed = true;
+    }
+    return RD_KAFKA_RESP_ERR_NO_ERROR;
+}
+
 static rd_kafka_resp_err_t on_client(rd_kafka_t *client, const rd_kafka_conf_t *conf, void *arg,
                                      char *reason, size_t reason_size)
 {
     (void)conf, (void)reason, (void)reason_size;
+    (void)rd_kafka_interceptor_add_on_broker_state_change(client, "link", on_state, arg);
     (void)rd_kafka_interceptor_add_on_request_sent(client, "link", on_request, arg);
     return rd_kafka_interceptor_add_on_response_received(client, "link", on_response, arg);
 }

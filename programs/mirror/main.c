@@ -7,6 +7,7 @@
 #include <unistd.h>
 
 #include "mirror.h"
+#include "schemas.h"
 
 enum {
     ROUND_MS = 1000,
@@ -317,6 +318,7 @@ int main(int argc, char **argv)
 
     groups_free(m);
     topics_free(m);
+    schemas_free(m);
     source_close(&m->source);
     link_fini(&m->link);
     sti_client_free(m->target);

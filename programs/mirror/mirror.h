@@ -48,13 +48,20 @@ struct options {
     int64_t replication; /* 0: as in the source */
     int64_t timeout_ms, idle_ms;
     int codec;
-    bool until_end, finish, allow_gaps, json;
+    bool until_end, finish, allow_gaps, ignore_schema_ids, json;
 };
 
 /* A record of the target that must be compared with the source. */
 struct sample {
     int64_t offset; /* -1: there is none, or it has been compared */
     uint32_t digest;
+};
+
+/* A schema ID that the keys or the values of a partition may have up to an offset. */
+struct checked_id {
+    uint32_t number;
+    bool is_number; /* it may have passed only as a part of a number */
+    int64_t end;
 };
 
 struct partition {
@@ -89,6 +96,9 @@ struct partition {
      * sent. */
     struct sample check, next_check, newest;
     bool verifying;
+    /* For schemas.c: the source's schemas were read when the partition had reached this offset. */
+    int64_t schemas_end;
+    struct checked_id checked_ids[2];
     struct sti_appender *appender;
     int64_t sent_ms, slow_ms; /* when the append began, and when it counts as slow */
     size_t in_flight;         /* mirror.sent_bytes just after it began */
@@ -176,9 +186,10 @@ struct source {
     sem_t has_records; /* posted when `records` stops being empty */
     bool needs_wake;   /* see source_consumed */
     size_t consumed_records, consumed_bytes;
-    int64_t discovery_ms; /* duration of the latest topics_discover, or 0 before the first */
-    int64_t refresh_ms;   /* duration of the latest refresh of a topic's metadata and settings */
-    bool has_failed;      /* a connection of the consumer has failed; copy.c clears it */
+    int64_t discovery_ms;   /* duration of the latest topics_discover, or 0 before the first */
+    int64_t refresh_ms;     /* duration of the latest refresh of a topic's metadata and settings */
+    atomic_bool has_failed; /* a connection of the consumer has ended; copy.c clears it */
+    bool has_schemas;       /* the metadata has the topic _schemas */
     /* After source_replace: the previous clients, and the thread that destroys them. */
     rd_kafka_t *old_consumer, *old_verifier;
     pthread_t closer;
@@ -202,6 +213,7 @@ struct mirror {
     struct hash_table groups;       /* private to groups.c */
     _Atomic size_t groups_left_out; /* those with a permanent error, after the last groups_copy */
     bool is_replacing;              /* the clients of the source are being replaced */
+    struct schemas *schemas;        /* private to schemas.c; NULL until it is needed */
     struct run run;
     const struct partition *current; /* of the message that is being copied, or NULL */
     struct sti_batch_builder *builder;
@@ -288,7 +300,7 @@ static inline bool link_is_narrow(const struct link *link)
 void link_init(struct link *link, int64_t fetch_bytes, bool may_idle);
 /* Call it after source_close. */
 void link_fini(struct link *link);
-/* Measure the fetches of the client that is created from `conf` itself, not from a copy. */
+/* Watch the fetches and connections of the client that is created from `conf` itself, not from a copy. */
 void link_watch(struct mirror *m, rd_kafka_conf_t *conf);
 /* Decide whether the clients must be replaced by ones with the limits `out`.
  * @return NULL if not; else the purpose for the log, or "" if it is not worth a line */
@@ -358,6 +370,8 @@ void source_close(struct source *source);
 /* Replace the consumer and the verifier by new clients. No topic handle or message may exist.
  * After an error the old ones stay. */
 int source_replace(struct mirror *m, struct fetch_limits fetch, struct sti_err *err);
+/* Create another client, which the caller destroys. Needs no lock. */
+int source_client_new(const struct source *source, rd_kafka_t **out, struct sti_err *err);
 /* False while the clients of the previous replacement are still closing. */
 bool source_can_replace(struct source *source);
 /* Convert an error of librdkafka. @param what  the topic, group or request that has failed */

@@ -26,6 +26,7 @@ static const char help[] =
     "  --finish            copy until the source is idle, then open the topics for producers\n"
     "  --idle-ms N         how long the source must have had no write (default: 10s)\n"
     "  --allow-gaps        continue if the source has deleted records that were not copied\n"
+    "  --ignore-schema-ids copy records whose schema IDs mean other schemas in the target\n"
     "  --replication N     replicas of new topics (default: as in the source)\n"
     "  --compression C     none, gzip, snappy, lz4 or zstd (default: lz4)\n"
     "  --timeout-ms N      of a request, and of the first contact (default: 30s)\n"
@@ -55,6 +56,7 @@ static const struct option known[] = {
     {"finish", no_argument, NULL, 'E'},
     {"idle-ms", required_argument, NULL, 'i'},
     {"allow-gaps", no_argument, NULL, 'a'},
+    {"ignore-schema-ids", no_argument, NULL, 'I'},
     {"replication", required_argument, NULL, 'r'},
     {"compression", required_argument, NULL, 'c'},
     {"timeout-ms", required_argument, NULL, 'T'},
@@ -168,6 +170,9 @@ static bool option_set(struct options *options, int option, const char *value)
         break;
     case 'a':
         options->allow_gaps = true;
+        break;
+    case 'I':
+        options->ignore_schema_ids = true;
         break;
     case 'j':
         options->json = true;

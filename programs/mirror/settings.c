@@ -7,6 +7,7 @@
  */
 #include "lib/base/units.h"
 #include "mirror.h"
+#include "schemas.h"
 
 static const char *const essential[] = {"cleanup.policy",        "retention.ms",
                                         "retention.bytes",       "delete.retention.ms",
@@ -237,7 +238,11 @@ static int topic_update(struct mirror *m, struct topic *topic, const struct entr
 {
     int rc = STI_OK;
     if (strcmp(own_value(target, "append.mode"), "mirror") != 0) {
-        return finished_check(topic, target, err);
+        /* Both registries may have gone on by themselves, and to the same length. */
+        if (strcmp(topic->name, SCHEMAS_TOPIC) == 0 && target->partitions[0].log_end > 0) {
+            rc = schemas_check_all(m, err);
+        }
+        return rc == STI_OK ? finished_check(topic, target, err) : rc;
     }
     if (target->partition_count > (size_t)topic->partition_count) {
         return sti_err_set(
@@ -300,6 +305,7 @@ static void state_update(struct topic *topic, const struct entries *entries,
             copy_stop(part);
             verify_stop(part);
             part->has_run = false;
+            part->schemas_end = part->checked_ids[0].end = part->checked_ids[1].end = 0;
             part->failed_at = part->goal = 0;
         }
     }

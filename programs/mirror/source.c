@@ -213,9 +213,9 @@ static int client_create(rd_kafka_conf_t *copy, rd_kafka_t **out, struct sti_err
     return STI_OK;
 }
 
-static int client_new(const rd_kafka_conf_t *conf, rd_kafka_t **out, struct sti_err *err)
+int source_client_new(const struct source *source, rd_kafka_t **out, struct sti_err *err)
 {
-    return client_create(rd_kafka_conf_dup(conf), out, err);
+    return client_create(rd_kafka_conf_dup(source->conf), out, err);
 }
 
 /* Create a client that fetches records. */
@@ -339,7 +339,7 @@ int source_open(struct mirror *m, struct sti_err *err)
     (void)sem_init(&source->has_records, 0, 0);
     rd_kafka_queue_cb_event_enable(source->records, on_records, source);
 
-    rc = client_new(conf, &source->admin, err);
+    rc = source_client_new(source, &source->admin, err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -442,7 +442,7 @@ int source_offsets_open(struct source *source, const char *group, struct sti_err
     rd_kafka_conf_t *conf = rd_kafka_conf_dup(source->conf);
     int rc = conf_set(conf, "group.id", group[0] != '\0' ? group : "streamit-mirror", err);
     if (rc == STI_OK) {
-        rc = client_new(conf, &source->offsets, err);
+        return client_create(conf, &source->offsets, err);
     }
 
     rd_kafka_conf_destroy(conf);
@@ -507,7 +507,7 @@ int source_groups_list(struct mirror *m, rd_kafka_event_t **out, struct sti_err 
     const rd_kafka_metadata_t *brokers = NULL;
     char reason[200];
 
-    int rc = source->lister != NULL ? STI_OK : client_new(source->conf, &source->lister, err);
+    int rc = source->lister != NULL ? STI_OK : source_client_new(source, &source->lister, err);
     if (rc == STI_OK) {
         (void)rd_kafka_poll(source->lister, 0);
         rc =

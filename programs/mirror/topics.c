@@ -7,6 +7,7 @@
 #include <unistd.h>
 
 #include "mirror.h"
+#include "schemas.h"
 #include "streamit/auth.h"
 #include "streamit/gateway.h"
 
@@ -341,8 +342,10 @@ int topics_discover(struct mirror *m, struct sti_err *err)
         }
     }
 
+    m->source.has_schemas = false;
     for (int i = 0; i < metadata->topic_cnt; i++) {
         const rd_kafka_metadata_topic_t *found = &metadata->topics[i];
+        m->source.has_schemas |= strcmp(found->topic, SCHEMAS_TOPIC) == 0;
         if (is_selected(&m->options, found->topic)) {
             topic_note(m, found);
         }

@@ -8,6 +8,7 @@ streamit_scripts(kafka dead_letters queue_storage quorum site_rules LABELS integ
 streamit_scripts(kafka client_list LABELS integration kafka threads)
 streamit_scripts(kafka variables LABELS integration kafka deploy)
 streamit_test(kafka_mirror_standby LABELS integration kafka COMMAND test_standby.py)
+streamit_test(kafka_mirror_schema_ids LABELS integration kafka COMMAND test_schema_ids.py)
 streamit_test(kafka_mirror_move LABELS integration kafka COMMAND test_mirror.py Move)
 streamit_test(kafka_mirror_unattended LABELS integration kafka COMMAND test_mirror.py Unattended)
 streamit_test(kafka_mirror_checks LABELS integration kafka full COMMAND test_mirror.py Checks Coordinators)
