@@ -138,6 +138,10 @@ static json_t *version_choose(json_t *subjects, const struct fwd_schema_use *use
         best = sti_schema_owner_add(owner, name, use->topic, field == KEY) ? name : best;
     }
 
+    if (best == NULL) {
+        return NULL;
+    }
+
     if (*owner == STI_OWNER_RECORD) {
         (void)snprintf(subject, SUBJECT_SIZE, "%s", best);
     } else {
@@ -506,7 +510,7 @@ static void *id_replace(struct sti_record *record, const struct part *part,
     return copy;
 }
 
-/* @param part  its record is the unchanged one */
+/* @param record  the one to change; `part` has the stored one, for a trial */
 static bool part_translate(struct fwd_schemas *schemas, struct fwd_schema_use *use,
                            struct part part, struct sti_record *record, void **copy)
 {
