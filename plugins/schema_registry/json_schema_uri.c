@@ -59,6 +59,8 @@ const char *jsc_uri_resolve(struct sr_work *work, const char *base, const char *
         kept = base_len;
     } else if (scheme_len(reference) > 0) {
         kept = 0;
+    } else if (reference[0] == '?') {
+        kept = strcspn(base, "?");
     } else if (reference[0] == '/') {
         kept = reference[1] == '/' ? scheme_len(base) : origin_len(base);
     } else {
