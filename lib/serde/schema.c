@@ -129,7 +129,7 @@ int serde_schema_new(const char *type, const json_t *texts, struct serde_schema 
 
     *out = NULL;
     size_t count = json_array_size(texts), bytes = 0;
-    for (size_t i = 0; i < count; i++) {
+    for (size_t i = 0; i < count && strcmp(type, "JSON") != 0; i++) {
         if (!json_is_string(json_array_get(texts, i))) {
             return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a schema is not a string");
         }

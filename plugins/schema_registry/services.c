@@ -212,12 +212,34 @@ static struct sr_entry *family_collect(struct sr_state *state, struct sr_entry *
     return lacking;
 }
 
-static char *family_dump(const struct family *family)
+/* A JSON Schema finds its references by their names. @locks state_mu */
+static json_t *family_references(struct sr_state *state, const struct family *family)
+{
+    json_t *references = json_object();
+
+    for (size_t i = 0; i < family->count; i++) {
+        for (uint32_t k = 0; k < family->entries[i]->link_count; k++) {
+            const struct sr_link *link = &family->entries[i]->links[k];
+            const struct sr_version *version = sr_link_follow(state, link);
+            if (version != NULL && json_object_get(references, link->name) == NULL &&
+                json_object_size(references) < SR_REFERENCES_MAX &&
+                sr_may_see(family->viewer, version->subject->name)) {
+                (void)json_object_set_new(references, link->name,
+                                          json_string(version->entry->text));
+            }
+        }
+    }
+    return references;
+}
+
+static char *family_dump(struct sr_state *state, const struct family *family)
 {
     const struct sr_entry *first = family->entries[0];
-    json_t *texts = json_array();
+    bool is_json = first->format == &sr_json_schema;
+    json_t *texts =
+        is_json ? json_pack("[s,o]", first->text, family_references(state, family)) : json_array();
 
-    for (size_t i = 0; i < family->count && first->format != &sr_json_schema; i++) {
+    for (size_t i = 0; i < family->count && !is_json; i++) {
         const struct sr_entry *entry = family->entries[i];
         (void)json_array_append_new(
             texts, json_string(entry->serialized != NULL ? entry->serialized : entry->text));
@@ -334,7 +356,7 @@ static int schemas_visit(struct sr_registry *registry, const struct sti_schema_q
     struct sr_entry *entry = version == NULL ? NULL : version->entry;
     int32_t number = entry == NULL ? SR_UNSET : entry->id;
     bool is_ready = entry != NULL && family_collect(state, entry, &family) == NULL;
-    char *json = is_ready ? family_dump(&family) : NULL;
+    char *json = is_ready ? family_dump(registry->state, &family) : NULL;
     pthread_mutex_unlock(&registry->state_mu);
 
     if (entry == NULL) {

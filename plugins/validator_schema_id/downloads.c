@@ -86,6 +86,7 @@ struct transfer {
     json_t *paths;   /* of the schema and of its references, each once */
     json_t *schemas; /* the texts of the first paths */
     size_t bytes;    /* of those texts as JSON */
+    json_t *names;   /* of the references, each with its index in `paths` */
     struct sti_err *err;
 };
 
@@ -191,11 +192,19 @@ static int reference_add(struct transfer *transfer, const json_t *reference)
     (void)snprintf(path, sizeof path, "subjects/%s/versions/%lld?deleted=true", escaped, version);
     curl_free(escaped);
 
-    size_t count = json_array_size(transfer->paths);
-    for (size_t i = 0; i < count; i++) {
-        if (strcmp(json_string_value(json_array_get(transfer->paths, i)), path) == 0) {
-            return STI_OK;
-        }
+    size_t count = json_array_size(transfer->paths), index = 0;
+    while (index < count &&
+           strcmp(json_string_value(json_array_get(transfer->paths, index)), path) != 0) {
+        index++;
+    }
+
+    if (json_object_size(transfer->names) < REFERENCES_MAX) {
+        (void)json_object_set_new(transfer->names,
+                                  json_string_value(json_object_get(reference, "name")),
+                                  json_integer((json_int_t)index));
+    }
+    if (index < count) {
+        return STI_OK;
     }
     if (count > REFERENCES_MAX) {
         return sti_err_set(transfer->err, STI_E_UNSUPPORTED,
@@ -268,14 +277,11 @@ static int schema_add(struct transfer *transfer, const json_t *response)
     if (strcmp(type, transfer->type) != 0) {
         return sti_err_set(transfer->err, STI_E_UNSUPPORTED, "unsupported schema type");
     }
-    if (strcmp(type, "JSON") == 0) {
-        return STI_OK; /* it is shown without its schema */
-    }
 
     const json_t *references = json_object_get(response, "references");
     long long id =
         is_reference ? json_integer_value(json_object_get(response, "id")) : transfer->id;
-    int rc = strcmp(type, "AVRO") == 0
+    int rc = strcmp(type, "PROTOBUF") != 0
                  ? text_add(transfer, text)
                  : descriptor_add(transfer, id, json_array_size(references) > 0);
 
@@ -283,6 +289,24 @@ static int schema_add(struct transfer *transfer, const json_t *response)
         rc = reference_add(transfer, json_array_get(references, i));
     }
     return rc;
+}
+
+/* Give the references of a JSON Schema their names, as streamit/schemas.h describes. A text with
+ * several names counts against the limit each time. */
+static void references_name(struct transfer *transfer)
+{
+    json_t *texts = transfer->schemas, *named = xcheck(json_object()), *index;
+    size_t bytes = 0;
+    const char *name;
+
+    json_object_foreach(transfer->names, name, index)
+    {
+        json_t *text = json_array_get(texts, (size_t)json_integer_value(index));
+        bytes += strlen(name) + json_string_length(text);
+        (void)json_object_set(named, name, bytes <= BYTES_MAX ? text : NULL);
+    }
+    transfer->schemas = xcheck(json_pack("[O?,o]", json_array_get(texts, 0), named));
+    json_decref(texts);
 }
 
 /* @return the result, which the caller frees; NULL after an error */
@@ -295,6 +319,7 @@ static char *download_run(struct schema_downloads *downloads, const struct downl
                                 .type = "AVRO",
                                 .paths = xcheck(json_array()),
                                 .schemas = xcheck(json_array()),
+                                .names = xcheck(json_object()),
                                 .err = err};
 
     int rc = id_choose(&transfer, download);
@@ -312,6 +337,12 @@ static char *download_run(struct schema_downloads *downloads, const struct downl
         json_decref(response);
     }
 
+    /* JSON is read without its schema. A value that needs a missing text is refused. */
+    if (strcmp(transfer.type, "JSON") == 0) {
+        references_name(&transfer);
+        rc = rc == STI_E_UNAVAILABLE ? rc : STI_OK;
+    }
+
     json_t *result = json_pack("{s:s,s:o}", "type", transfer.type, "schemas", transfer.schemas);
     char *json = rc == STI_OK ? json_dumps(result, JSON_COMPACT | JSON_ENSURE_ASCII) : NULL;
     if (rc == STI_OK && json == NULL) {
@@ -320,6 +351,7 @@ static char *download_run(struct schema_downloads *downloads, const struct downl
 
     json_decref(result);
     json_decref(transfer.paths);
+    json_decref(transfer.names);
     return json;
 }
 

@@ -46,8 +46,9 @@ struct fetch {
     struct registry *registry;
     int64_t deadline_ms;
     size_t bytes;
-    json_t *paths; /* an object whose names are the references that were requested */
+    json_t *paths; /* the references that were requested, with their texts */
     json_t *texts; /* for serde_schema_new */
+    json_t *named; /* borrowed from `texts`: the references of a JSON Schema; otherwise NULL */
     bool is_protobuf;
 };
 
@@ -107,7 +108,9 @@ static int reference_collect(struct fetch *fetch, const json_t *reference, struc
     curl_free(escaped);
 
     /* A type may be defined only once. This also ends a cycle of references. */
+    const char *name = json_string_value(json_object_get(reference, "name"));
     if (json_object_get(fetch->paths, path) != NULL) {
+        (void)json_object_set(fetch->named, name, json_object_get(fetch->paths, path));
         free(path);
         return STI_OK;
     }
@@ -121,6 +124,9 @@ static int reference_collect(struct fetch *fetch, const json_t *reference, struc
     json_t *document;
     int rc = document_get(fetch, path, &document, err);
     if (rc == STI_OK) {
+        (void)json_object_set(fetch->paths, path, json_object_get(document, "schema"));
+        (void)json_object_set(fetch->named, name, json_object_get(document, "schema"));
+
         json_int_t number = json_integer_value(json_object_get(document, "id"));
         rc = texts_collect(fetch, document, &(struct sti_schema_id){.number = (uint32_t)number},
                            err);
@@ -161,7 +167,8 @@ static int texts_collect(struct fetch *fetch, const json_t *document,
         }
     }
 
-    if (rc == STI_OK && json_array_append(fetch->texts, json_object_get(document, "schema")) != 0) {
+    if (rc == STI_OK && fetch->named == NULL &&
+        json_array_append(fetch->texts, json_object_get(document, "schema")) != 0) {
         xalloc_fail();
     }
     json_decref(serialized);
@@ -175,13 +182,20 @@ static int schema_fill(struct fetch *fetch, const json_t *document, struct schem
         type = "AVRO";
     }
 
-    /* The references of a JSON Schema are not needed, because records are not validated. */
     int rc = STI_OK;
     fetch->is_protobuf = strcmp(type, "PROTOBUF") == 0;
     if (fetch->is_protobuf || strcmp(type, "AVRO") == 0) {
         rc = texts_collect(fetch, document, &schema->id, &schema->failure);
-    } else if (json_array_append(fetch->texts, json_object_get(document, "schema")) != 0) {
-        xalloc_fail();
+    } else if (strcmp(type, "JSON") == 0) {
+        fetch->named = xcheck(json_object());
+        if (json_array_append_new(fetch->texts, fetch->named) != 0 ||
+            json_array_append(fetch->texts, json_object_get(document, "schema")) != 0) {
+            xalloc_fail();
+        }
+
+        /* Records are read without the references. A value that needs a missing one is refused. */
+        rc = texts_collect(fetch, document, &schema->id, &schema->failure);
+        rc = rc == STI_E_UNAVAILABLE ? rc : STI_OK;
     }
     if (rc == STI_OK) {
         rc = serde_schema_new(type, fetch->texts, &schema->parsed, &schema->failure);

@@ -36,7 +36,9 @@ struct sti_schema_query {
      *     {"type": "AVRO", "schemas": [TEXT, ...]}     the schema, then all that it references
      *
      * For "PROTOBUF" each text is a FileDescriptorProto in Base64, if the registry can send one.
-     * For "JSON" the list is empty. It must not call the instance. */
+     * For "JSON" the list is [TEXT, {NAME: TEXT, ...}], with the name of each reference. If it is
+     * empty, as before ABI 1.6, records are decoded, but not encoded. It must not call the
+     * instance. */
     void (*visit)(void *arg, const char *json);
     void *arg;
     struct sti_schema_caller caller;
