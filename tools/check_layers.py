@@ -137,7 +137,9 @@ TEST_HOST = ("tests/lib/", "kernel/services/executor.h")
 EXCEPTIONS = {
     "bench/planner.c": {"broker"},  # it measures the planner alone
     "bench/storage.c": {"tests"},  # it measures an engine alone, on the host of the tests
+    "bench/validation.c": {"lib"},  # it times the parser and the validator alone
     "lib/serde/avro/internal.h": {"plugins/*"},  # it shares the parser of the schema registry
+    "lib/serde/json_schema/rules.h": {"plugins/*"},  # and this one its budgets, numbers and URIs
     "programs/mirror/source.c": {"plugins/*"},  # it reads librdkafka's properties as the forwarder does
     "tests/fuzz/fuzz_forwarder.c": {"plugins/*"},  # it calls the parsers directly
     "tests/fuzz/fuzz_forwarder_http.c": {"plugins/*"},  # it calls the parsers directly
@@ -163,7 +165,7 @@ LIBRARIES = [
     (re.compile(r"^librdkafka/"), ("plugins/*", "programs/mirror", "bench", "tests")),
     (re.compile(r"^expat\.h"), ("plugins/*", "bench")),
     (re.compile(r"^nghttp2/"), ("lib",)),
-    (re.compile(r"^pcre2\.h"), ("broker", "plugins/*")),
+    (re.compile(r"^pcre2\.h"), ("broker", "lib", "plugins/*")),
     (re.compile(r"^raft\.h"), ("plugins/*",)),
     (re.compile(r"^protobuf-c/"), ("proto", "broker", "plugins/*", "client")),
 ]

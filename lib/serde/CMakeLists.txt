@@ -4,6 +4,7 @@ streamit_library(serde expression_parse.c expression_match.c filter.c id.c insta
 # The formats that need a schema. Each folder adds its own sources.
 streamit_library(serde_codecs calendar.c decimal.c decoding.c encoding.c schema.c LINK lib_serde)
 add_subdirectory(avro)
+add_subdirectory(json_schema)
 add_subdirectory(protobuf)
 
 streamit_unit_test(test_expression tests/test_expression.c LINK lib_serde)

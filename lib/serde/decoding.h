@@ -134,8 +134,9 @@ void writer_schema_free(struct writer_schema *schema);
 /* Decode one value in Avro's binary encoding. */
 void decode_avro(struct decoding *dec, const struct writer_schema *schema);
 /* Append a value in that encoding. `value` is borrowed, and not changed.
+ * @param is_avro_json  it is in Avro's own JSON encoding, and not as decode_avro prints it
  * @return STI_OK, STI_E_NO_MEMORY, or STI_E_INVALID_ARGUMENT with the field that does not fit */
-int encode_avro(const struct writer_schema *schema, const struct jnode *value, struct buffer *out,
-                struct sti_err *err);
+int encode_avro(const struct writer_schema *schema, const struct jnode *value, bool is_avro_json,
+                struct buffer *out, struct sti_err *err);
 
 #endif /* STREAMIT_LIB_SERDE_DECODING_H */

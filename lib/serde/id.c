@@ -99,7 +99,7 @@ int serde_encode(const struct serde_schema *schema, const struct serde_value *va
 
     (void)json_reserve(out, 1); /* so that an empty payload is not taken for null */
     size_t start = out->len;
-    int rc = schema->codec->encode(schema, value->message, value->json, out, err);
+    int rc = schema->codec->encode(schema, value, out, err);
     if (rc == STI_OK && !out->failed && header != NULL && schema->is_protobuf) {
         indexes_move(out, start, header);
     }
@@ -121,6 +121,10 @@ int serde_encode_text(const struct serde_schema *schema, const struct serde_valu
     struct serde_value given = *value;
 
     given.json = refusal == NULL ? jtree_parse(tree, text, len, JTREE_STRICT) : NULL;
+    if (given.json == NULL && refusal == NULL && jtree_lacks_memory(tree)) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "the %s has too many JSON values for the memory",
+                           expression_subject_names[part]);
+    }
     if (given.json == NULL && part == SUBJECT_KEY && sti_utf8_is_valid(string.text, string.len)) {
         given.json = &string;
     }

@@ -53,6 +53,12 @@ const struct jnode *jtree_parse(struct jtree *tree, const void *text, size_t len
                                 enum jtree_mode mode);
 void jtree_fini(struct jtree *tree);
 
+/* True if the last text was refused for lack of memory, so it may well be JSON. */
+static inline bool jtree_lacks_memory(const struct jtree *tree)
+{
+    return tree->nodes.failed || tree->strings.failed;
+}
+
 /* The node after this one and all below it. */
 static inline const struct jnode *jnode_next(const struct jnode *node)
 {

@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "decoding.h"
+#include "json_schema/json_schema.h"
 #include "lib/base/xalloc.h"
 #include "protobuf/protobuf.h"
 #include "serde.h"
@@ -11,7 +12,7 @@ struct parsed_schema {
     struct serde_schema base;
     struct writer_schema *avro;
     struct proto_schema *protobuf;
-    char json_type[16]; /* the `type` at the top of a JSON Schema, if that is one word */
+    struct json_schema *json;
 };
 
 static const struct parsed_schema *parsed_of(const struct serde_schema *schema)
@@ -23,6 +24,7 @@ static void schema_free(struct serde_schema *schema)
 {
     writer_schema_free(parsed_of(schema)->avro);
     proto_schema_free(parsed_of(schema)->protobuf);
+    json_schema_free(parsed_of(schema)->json);
     free(schema);
 }
 
@@ -38,11 +40,10 @@ static const char *avro_decode(const struct serde_schema *schema, const uint8_t 
     return decoding_end(&dec);
 }
 
-static int avro_encode(const struct serde_schema *schema, const char *message,
-                       const struct jnode *value, struct buffer *out, struct sti_err *err)
+static int avro_encode(const struct serde_schema *schema, const struct serde_value *value,
+                       struct buffer *out, struct sti_err *err)
 {
-    (void)message;
-    return encode_avro(parsed_of(schema)->avro, value, out, err);
+    return encode_avro(parsed_of(schema)->avro, value->json, value->is_avro_json, out, err);
 }
 
 /* ---- Protobuf -------------------------------------------------------------------------------- */
@@ -61,28 +62,13 @@ static const char *protobuf_decode(const struct serde_schema *schema, const uint
     return reason;
 }
 
-static int protobuf_encode(const struct serde_schema *schema, const char *message,
-                           const struct jnode *value, struct buffer *out, struct sti_err *err)
+static int protobuf_encode(const struct serde_schema *schema, const struct serde_value *value,
+                           struct buffer *out, struct sti_err *err)
 {
-    return encode_protobuf(parsed_of(schema)->protobuf, message, value, out, err);
+    return encode_protobuf(parsed_of(schema)->protobuf, value->message, value->json, out, err);
 }
 
 /* ---- JSON Schema ----------------------------------------------------------------------------- */
-
-static void json_type_read(struct parsed_schema *parsed, const json_t *text)
-{
-    struct jtree tree = {0};
-    const struct jnode *root =
-        jtree_parse(&tree, json_string_value(text), json_string_length(text), JTREE_LENIENT);
-    const struct jnode *type = jnode_get(root, "type");
-
-    /* Before draft 2019-09, a reference replaces the keywords beside it. */
-    if (jnode_is(type, JNODE_STRING) && type->len < sizeof parsed->json_type &&
-        jnode_get(root, "$ref") == NULL) {
-        memcpy(parsed->json_type, type->text, type->len);
-    }
-    jtree_fini(&tree);
-}
 
 static const char *json_decode(const struct serde_schema *schema, const uint8_t *data, size_t len,
                                struct buffer *json, const char **message)
@@ -95,27 +81,16 @@ static const char *json_decode(const struct serde_schema *schema, const uint8_t 
     return decoding_end(&dec);
 }
 
-static int json_encode(const struct serde_schema *schema, const char *message,
-                       const struct jnode *value, struct buffer *out, struct sti_err *err)
+static int json_encode(const struct serde_schema *schema, const struct serde_value *value,
+                       struct buffer *out, struct sti_err *err)
 {
-    static const char *const words[] = {
-        [JNODE_NULL] = "null",     [JNODE_FALSE] = "boolean", [JNODE_TRUE] = "boolean",
-        [JNODE_NUMBER] = "number", [JNODE_STRING] = "string", [JNODE_ARRAY] = "array",
-        [JNODE_OBJECT] = "object"};
-    const char *type = parsed_of(schema)->json_type;
-
-    (void)message;
-    if (type[0] != '\0' &&
-        strcmp(words[value->kind], strcmp(type, "integer") == 0 ? "number" : type) != 0) {
-        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "expected JSON of the type %s", type);
-    }
-
     size_t start = out->len;
-    jnode_put(out, value);
+
+    jnode_put(out, value->json);
     if (out->len - start > DECODING_JSON_BYTES_MAX) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "the JSON is larger than 2 MiB");
     }
-    return STI_OK;
+    return json_schema_validate(parsed_of(schema)->json, value->json, err);
 }
 
 /* ---- all formats ----------------------------------------------------------------------------- */
@@ -129,7 +104,8 @@ int serde_schema_new(const char *type, const json_t *texts, struct serde_schema 
 
     *out = NULL;
     size_t count = json_array_size(texts), bytes = 0;
-    for (size_t i = 0; i < count && strcmp(type, "JSON") != 0; i++) {
+    bool is_json = strcmp(type, "JSON") == 0;
+    for (size_t i = 0; i < count && !is_json; i++) {
         if (!json_is_string(json_array_get(texts, i))) {
             return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a schema is not a string");
         }
@@ -139,10 +115,11 @@ int serde_schema_new(const char *type, const json_t *texts, struct serde_schema 
     struct serde_schema *schema = &parsed->base;
     int rc = STI_OK;
 
-    if (strcmp(type, "JSON") == 0) {
+    if (is_json) {
         schema->codec = &json;
         schema->type = "JSON";
-        json_type_read(parsed, json_array_get(texts, count - 1));
+        parsed->json = json_schema_new(json_array_get(texts, count - 1),
+                                       json_array_get(texts, count - 2), &bytes);
     } else if (strcmp(type, "AVRO") != 0 && strcmp(type, "PROTOBUF") != 0) {
         rc = sti_err_set(err, STI_E_INVALID_ARGUMENT, "unknown schema type %.40s", type);
     } else if (count == 0) {

@@ -51,12 +51,13 @@ bool serde_guid_parse(const char *text, size_t len, struct sti_schema_id *out);
 /* ---- schema.c, in the target lib_serde_codecs ---- */
 
 struct serde_schema;
+struct serde_value;
 
 /* What a format does. So a program can use schemas that a module has made. Private. */
 struct serde_codec {
     const char *(*decode)(const struct serde_schema *schema, const uint8_t *data, size_t len,
                           struct buffer *json, const char **message);
-    int (*encode)(const struct serde_schema *schema, const char *message, const struct jnode *value,
+    int (*encode)(const struct serde_schema *schema, const struct serde_value *value,
                   struct buffer *out, struct sti_err *err);
     void (*free)(struct serde_schema *schema);
 };
@@ -75,7 +76,8 @@ struct serde_schema {
  * @param type   "AVRO", "JSON" or "PROTOBUF"
  * @param texts  borrowed: an array of strings: all that the schema references, and
  *               last the schema. For Protobuf each is a FileDescriptorProto in
- *               Base64. For JSON Schema only the last is read, and the array may be empty.
+ *               Base64. The references of a JSON Schema are one object, with the text for each
+ *               name. Without a valid text, a JSON Schema decodes, but refuses to encode.
  * @param out    returned, for serde_schema_unref
  * @return STI_OK, STI_E_INVALID_ARGUMENT @thread any */
 int serde_schema_new(const char *type, const json_t *texts, struct serde_schema **out,
@@ -102,10 +104,10 @@ struct serde_value {
     struct sti_schema_id id;
     const char *message;      /* the full name of a Protobuf message; NULL: the first */
     const struct jnode *json; /* from jtree_parse with JTREE_STRICT */
+    bool is_avro_json;        /* for Avro, it is in Avro's own JSON encoding */
 };
 
-/* Append a key or value as a record stores it. Of a JSON Schema, only the `type` at its top is
- * checked.
+/* Append a key or value as a record stores it, if it fits the schema.
  * @param header  NULL: the id goes before the payload. Otherwise the value for
  *                the header of serde_id_headers is appended here.
  * @return STI_OK, STI_E_NO_MEMORY, STI_E_INVALID_ARGUMENT with the field that does not fit,

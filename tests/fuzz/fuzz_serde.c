@@ -142,7 +142,7 @@ static void decode(struct serde_schema *schema, const struct buffer *value, bool
 /* A schema may be nonsense, so the encoder may refuse what was decoded with it. */
 static void encode(struct serde_schema *schema, const void *text, size_t len)
 {
-    const struct serde_value value = {.id.number = 1};
+    const struct serde_value value = {.id.number = 1, .is_avro_json = len % 2 == 1};
     struct buffer encoded = {0};
     struct jtree tree = {0};
     struct sti_err err;

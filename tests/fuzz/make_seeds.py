@@ -67,6 +67,36 @@ def decoders():
         seed("serde", f"{index:02}", document["schema"].encode() + b"\n" + data)
 
 
+def json_schemas():
+    draft = {"$schema": "https://json-schema.org/draft/2020-12/schema"}
+    formats = {"date-time": "2027-01-09T10:00:00.5+01:00", "email": '"a b"@[IPv6:::1]', "hostname": "a-b.example"}
+    formats |= {"uri": "https://u@shop.example:1/a%20?b#c", "regex": "(?i)[a-z]\\p{Letter}", "duration": "P1DT2H"}
+    tree = {"$id": "a/tree", "$dynamicAnchor": "n", "items": {"$dynamicRef": "#n"}, "$defs": {"a": {"$anchor": "a"}}}
+    for name, schema, value in (
+        ("numbers", {"type": ["integer", "null"], "minimum": 0, "exclusiveMaximum": 1e3, "multipleOf": 0.5}, 12),
+        ("strings", {"minLength": 1, "pattern": "^(a|\\s)+[\\w-.]{2}", "enum": ["a bc", {"a": [1]}]}, "a bc"),
+        ("formats", {"items": [{"format": name} for name in formats]}, [*formats.values()]),
+        ("arrays", {"prefixItems": [True], "contains": {"const": 1}, "uniqueItems": True}, [{"a": 1}, 1, [2]]),
+        (
+            "objects",
+            {"required": ["a"], "patternProperties": {"^x": {}}, "propertyNames": {}, "dependencies": {"a": ["x"]}},
+            {"a": 1, "x": 2},
+        ),
+        (
+            "branches",
+            {"oneOf": [{"properties": {"a": {}}}, False], "if": {}, "then": {}, "unevaluatedProperties": False},
+            {"a": 1},
+        ),
+        (
+            "references",
+            draft | {"$defs": {"t": tree}, "anyOf": [{"$ref": "#/$defs/t"}, {"$ref": "a/tree#a"}]},
+            [[], [[1]]],
+        ),
+    ):
+        seed("json_schema", name, f"{json.dumps(schema)}\n{json.dumps(value)}".encode())
+    seed("json_schema", "pattern", b"^[A-Z_-]{2,3}\\.\\d+x?\\w*$\nAB.12x")
+
+
 def forwarder_http():
     key = b"whsec_" + base64.b64encode(bytes(range(32)))
     url = b"https://shop.example:8443/hooks/t%6fken?key=abcdef"
@@ -716,6 +746,7 @@ class Seeds(harness.TestCase):
         tokens()
         validators()
         decoders()
+        json_schemas()
         forwarder_http()
         kafka()
         mqtt()

@@ -3,6 +3,9 @@
  * It also accepts what people write: a missing field has its default, and the branch of a union
  * needs no name if the value shows it. Nothing is dropped or cut silently.
  *
+ * Avro's own JSON encoding differs where a text can be read in two ways: each character of a string
+ * is one byte, also for a decimal, and {"NAME": X} names a branch even if it could be its content.
+ *
  * A default is in the schema's own notation: a union does not name its branch, and each character
  * of a string is one byte. Defaults can multiply without any output, so the steps are counted.
  */
@@ -30,7 +33,7 @@ struct encoding {
     struct buffer *out;
     size_t out_max; /* bytes */
     size_t steps;
-    bool in_default;
+    bool is_avro_json, in_default;
     struct encoding_path path;
 };
 
@@ -70,6 +73,17 @@ static bool is_base64(const struct avro_type *type)
     return (type->kind == AVRO_BYTES || type->kind == AVRO_FIXED) && type->logical == AVRO_PLAIN;
 }
 
+/* True if each character of the value is one byte. No UUID as text has 16 characters. */
+static bool is_latin1(const struct encoding *enc, const struct avro_type *type,
+                      const struct jnode *value)
+{
+    uint8_t uuid[16];
+
+    return enc->is_avro_json && (type->kind == AVRO_BYTES || type->kind == AVRO_FIXED) &&
+           value->kind == JNODE_STRING &&
+           (type->logical != AVRO_UUID || !logical_parse_uuid(value, uuid));
+}
+
 /* Name a type, with the branches or symbols that it has. A long list is cut. */
 static void describe(const struct avro_type *type, char *out, size_t size)
 {
@@ -107,7 +121,13 @@ static int mismatch(const struct encoding *enc, const struct avro_type *type,
         return encoding_refuse(&enc->path,
                                "it is missing, and its default does not fit the type %s", expected);
     }
-    return encoding_misfit(&enc->path, value, expected, is_base64(type));
+    if (is_latin1(enc, type, value)) {
+        return encoding_refuse(&enc->path,
+                               "it does not fit the type %s; in Avro's JSON encoding, each "
+                               "character is one byte, up to \\u00ff",
+                               expected);
+    }
+    return encoding_misfit(&enc->path, value, expected, is_base64(type) && !enc->is_avro_json);
 }
 
 /* ---- scalars: if the value does not fit, these return false and may have written a part ----- */
@@ -203,8 +223,15 @@ static bool bytes_encode(struct encoding *enc, const struct avro_type *type,
         return false;
     }
 
-    bool fits = enc->in_default ? latin1_write(enc->out, value)
-                                : logical_write_bytes(enc->out, type, value, &enc->steps);
+    bool fits;
+    if (enc->in_default) {
+        fits = latin1_write(enc->out, value);
+    } else if (is_latin1(enc, type, value)) {
+        fits = latin1_write(enc->out, value) && !enc->out->failed &&
+               logical_bytes_fit(type, enc->out->data + start, enc->out->len - start, &enc->steps);
+    } else {
+        fits = logical_write_bytes(enc->out, type, value, &enc->steps);
+    }
     if (type->kind == AVRO_FIXED) {
         return fits && enc->out->len - start == type->count;
     }
@@ -376,16 +403,38 @@ static bool is_container_for(const struct avro_type *type, const struct jnode *v
 static bool names_branch(const struct avro_type *type, const struct avro_type *branch,
                          const struct jnode *value)
 {
-    const struct jnode *name = value + 1;
-    if (value->kind != JNODE_OBJECT || value->count != 1 ||
-        !jnode_is_text(name, branch->full_name, strlen(branch->full_name))) {
-        return false;
+    return value->kind == JNODE_OBJECT && value->count == 1 &&
+           jnode_is_text(value + 1, branch->full_name, strlen(branch->full_name)) &&
+           (branch->kind != AVRO_NULL || union_is_choice(type));
+}
+
+/* Write the X of {"NAME": X}. But an optional value is printed without a name, so NAME may also be a
+ * key or a field of it. Then the notation says which reading is tried first. */
+static int named_encode(struct encoding *enc, const struct avro_type *type,
+                        const struct avro_type *branch, const struct jnode *value)
+{
+    bool may_be_content = branch->kind == AVRO_MAP ||
+                          (branch->kind == AVRO_RECORD && member_find(branch, value + 1) != NULL);
+    if (union_is_choice(type) || !may_be_content) {
+        return child_encode(enc, branch, NULL, value + 2);
     }
 
-    /* An optional value is printed without a name, so the member may be a key or a field of it. */
-    bool may_be_content = branch->kind == AVRO_NULL || branch->kind == AVRO_MAP ||
-                          (branch->kind == AVRO_RECORD && member_find(branch, name) != NULL);
-    return union_is_choice(type) || !may_be_content;
+    size_t start = enc->out->len;
+    int rc = enc->is_avro_json ? child_encode(enc, branch, NULL, value + 2)
+                               : value_encode(enc, branch, value);
+    if (rc != STI_E_INVALID_ARGUMENT || !is_within_limits(enc)) {
+        return rc;
+    }
+
+    /* If neither fits, the first error is the clearer one. */
+    struct sti_err *err = enc->path.err;
+    enc->path.err = NULL;
+    enc->steps += REFUSAL_STEPS + (enc->out->len - start) / BYTES_PER_STEP;
+    enc->out->len = start;
+    rc = enc->is_avro_json ? value_encode(enc, branch, value)
+                           : child_encode(enc, branch, NULL, value + 2);
+    enc->path.err = err;
+    return rc;
 }
 
 enum { RANK_EXACT, RANK_DOUBLE, RANK_FLOAT, RANK_LAST };
@@ -468,7 +517,7 @@ static int union_encode(struct encoding *enc, const struct avro_type *type,
         const struct avro_type *branch = type->branches[i];
         if (!enc->in_default && names_branch(type, branch, value)) {
             long_write(enc->out, (int64_t)i);
-            return child_encode(enc, branch, NULL, value + 2);
+            return named_encode(enc, type, branch, value);
         }
 
         if (is_container_for(branch, value) && containers++ == 0) {
@@ -518,11 +567,14 @@ static int value_encode(struct encoding *enc, const struct avro_type *type,
     return scalar_encode(enc, type, value) ? STI_OK : mismatch(enc, type, value);
 }
 
-int encode_avro(const struct writer_schema *schema, const struct jnode *value, struct buffer *out,
-                struct sti_err *err)
+int encode_avro(const struct writer_schema *schema, const struct jnode *value, bool is_avro_json,
+                struct buffer *out, struct sti_err *err)
 {
-    struct encoding enc = {
-        .root = schema->root, .out = out, .out_max = out->len + ENCODED_BYTES_MAX, .path.err = err};
+    struct encoding enc = {.root = schema->root,
+                           .out = out,
+                           .out_max = out->len + ENCODED_BYTES_MAX,
+                           .is_avro_json = is_avro_json,
+                           .path.err = err};
 
     int rc = value_encode(&enc, schema->root, value);
     if (out->failed) {

@@ -51,6 +51,9 @@ bool logical_write_bytes(struct buffer *out, const struct avro_type *type,
                          const struct jnode *value, size_t *steps);
 bool logical_write_variable(struct buffer *out, const struct jnode *value, size_t *steps);
 bool logical_parse_uuid(const struct jnode *string, uint8_t out[16]);
+/* True if bytes are a value of the logical type, such as a decimal within its precision. */
+bool logical_bytes_fit(const struct avro_type *type, const uint8_t *data, size_t len,
+                       size_t *steps);
 
 /* Describe the values of a logical type, for an error message. */
 void logical_describe(const struct avro_type *type, char *out, size_t size);

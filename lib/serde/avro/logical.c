@@ -2,6 +2,7 @@
 #include <ctype.h>
 #include <endian.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <sys/param.h>
 
 #include "internal.h"
@@ -308,6 +309,25 @@ bool logical_write_bytes(struct buffer *out, const struct avro_type *type,
         return true;
     }
     return base64_write(out, value);
+}
+
+bool logical_bytes_fit(const struct avro_type *type, const uint8_t *data, size_t len, size_t *steps)
+{
+    if (type->logical != AVRO_DECIMAL && type->logical != AVRO_BIG_DECIMAL) {
+        return true;
+    }
+
+    struct buffer text = {0};
+    struct decoding dec = decoding_begin(data, len, &text);
+    struct decimal decimal;
+
+    logical_put_bytes(&dec, type, data, len);
+    *steps += text.len * text.len / 256;
+    bool fits = len > 0 && decoding_ok(&dec) &&
+                decimal_parse((const char *)text.data + 1, text.len - 2, &decimal) &&
+                (type->precision <= 0 || decimal.precision <= (size_t)type->precision);
+    free(text.data);
+    return fits;
 }
 
 void logical_describe(const struct avro_type *type, char *out, size_t size)
