@@ -89,7 +89,7 @@ static int encode_body_write(const struct call *call, struct buffer *out, struct
         size_t len = call->wire.operation == WIRE_ENCODE ? value->json_len : 0;
         if (len > input_max(call)) {
             return out->len > 0 ? STI_OK
-                                : sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                                : sti_err_set(err, STI_E_MESSAGE_TOO_LARGE,
                                               "it is too large for plugins.serde.memory_bytes_max");
         }
 
@@ -459,10 +459,14 @@ int service_decode(void *self, struct sti_serde_decode *decode, struct sti_err *
 static int values_begin(void *self, struct sti_serde_encode *encode, uint32_t operation,
                         struct sti_err *err)
 {
+    bool has_flags =
+        encode->struct_size >= offsetof(struct sti_serde_encode, flags) + sizeof encode->flags;
     const struct call call = {.encode = encode,
                               .request = encode->request,
                               .topic = encode->topic,
-                              .wire = {.operation = operation, .to = encode->value_count}};
+                              .wire = {.operation = operation,
+                                       .flags = has_flags ? (uint32_t)encode->flags : 0,
+                                       .to = encode->value_count}};
     return call_begin(self, &call, err);
 }
 

@@ -15,15 +15,23 @@ struct value {
 
 /* ---- encoding ------------------------------------------------------------------------------- */
 
-static int value_encode(const struct known_schema *schema, const struct sti_schema_id *id,
-                        const struct value *given, struct buffer *out, struct sti_err *err)
+static int value_encode(const struct job *job, const struct known_schema *schema,
+                        const struct sti_schema_id *id, const struct value *given,
+                        struct buffer *out, struct sti_err *err)
 {
     struct jtree tree = {0};
-    const struct serde_value value = {.id = *id, .message = given->message};
+    const struct serde_value value = {.id = *id,
+                                      .message = given->message,
+                                      .is_avro_json =
+                                          (job->request.flags & STI_SERDE_AVRO_JSON) != 0};
 
     int rc =
         serde_encode_text(schema->parsed, &value, given->head.is_key ? SUBJECT_KEY : SUBJECT_VALUE,
                           given->text, given->text_len, &tree, out, err);
+    if (jtree_lacks_memory(&tree)) {
+        rc = sti_err_set(err, STI_E_MESSAGE_TOO_LARGE,
+                         "the JSON has too many values for plugins.serde.memory_bytes_max");
+    }
     jtree_fini(&tree);
     return rc;
 }
@@ -174,12 +182,12 @@ static int value_serve(struct job *job, const struct value *value, struct buffer
         return err->code;
     }
 
-    int rc = job->request.operation == WIRE_ENCODE ? value_encode(schema, &id, value, out, err)
+    int rc = job->request.operation == WIRE_ENCODE ? value_encode(job, schema, &id, value, out, err)
                                                    : value_describe(schema, value, out, err);
     if (rc == STI_E_NO_MEMORY || out->failed) {
         worker_out_of_memory();
     }
-    return err->code = rc == STI_OK ? STI_OK : STI_E_INVALID_ARGUMENT;
+    return err->code = rc == STI_OK || rc == STI_E_MESSAGE_TOO_LARGE ? rc : STI_E_INVALID_ARGUMENT;
 }
 
 void job_encode(struct job *job)

@@ -31,7 +31,7 @@ extern "C" {
 
 #define STI_SERDE_ID    "streamit.serde"
 #define STI_SERDE_MAJOR 1
-#define STI_SERDE_MINOR 0
+#define STI_SERDE_MINOR 1
 
 /* ---- decoding */
 
@@ -119,7 +119,7 @@ struct sti_serde_decode {
 
 /* ---- encoding */
 
-/* A key or value to encode. Of a JSON Schema, only the `type` at its top is checked. Frozen. */
+/* A key or value to encode. It must fit its schema, also a JSON Schema. Frozen. */
 struct sti_serde_value {
     uint32_t schema_id;
     bool is_key;         /* a key such as order-17 may be a string without its quotes */
@@ -140,8 +140,9 @@ struct sti_serde_encode {
     void (*done)(struct sti_serde_encode *call);
     void *user;
 
-    /* Results. STI_E_INVALID_ARGUMENT: a value does not fit, and the message names its field. The
-     * statuses of struct sti_serde_part are possible too. */
+    /* Results. STI_E_INVALID_ARGUMENT: a value does not fit, and the message names its field.
+     * STI_E_MESSAGE_TOO_LARGE: it needs more memory than the process has. The statuses of struct
+     * sti_serde_part are possible too. */
     int32_t status;
     struct sti_err err;
     uint32_t next; /* the number of values that were visited, so the index of one that has failed */
@@ -149,7 +150,12 @@ struct sti_serde_encode {
     /* An argument: an id is from the node's own registry. The call then fails if the topic is
      * decoded with an outside one, where that id would name another schema. */
     bool has_own_ids;
+    uint64_t flags; /* since 1.1, an argument: STI_SERDE_AVRO_JSON */
 };
+
+/* Values for Avro are in the JSON encoding of its specification, as in the REST Proxy: each
+ * character of a string is one byte of a `bytes` or `fixed`, also of a decimal. */
+#define STI_SERDE_AVRO_JSON 0x1u
 
 /* Each function may be called from any thread.
  * @return STI_OK: `done` will run once; STI_E_INVALID_ARGUMENT, STI_E_UNAVAILABLE (the node stops) */
