@@ -50,6 +50,7 @@ static void free_if_unused(struct records_piece *piece)
     piece->plugin->piece_bytes -= piece->charged;
     free(piece->lines.data);
     free(piece->rows.data);
+    free(piece->doubts.data);
     free(piece);
 }
 
@@ -206,6 +207,7 @@ static struct records_piece *piece_new(const struct sti_http_request *request,
                                              .rows_max = input->rows_max,
                                              .bytes_max = LINES_BYTES,
                                              .visit = on_row,
+                                             .visit_condition = records_review_note,
                                              .done = on_done,
                                              .user = piece}};
     if (input->batches_len > 0) {

@@ -39,9 +39,12 @@ static void respond(struct records_reader *reader)
     if (records_is_of_topic(reader)) {
         records_put_text(text, reader->is_at_end ? ",\"at_end\":true" : ",\"at_end\":false");
     }
-    if (reader->warning != NULL) {
+
+    const char *warning =
+        reader->warning != NULL ? reader->warning : records_review_warning(&reader->review);
+    if (warning != NULL) {
         records_put_text(text, ",\"warning\":");
-        records_put_message(text, reader->warning);
+        records_put_message(text, warning);
     }
     records_put_text(text, "}");
     finish(reader, 200);

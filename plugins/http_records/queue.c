@@ -329,6 +329,21 @@ static void warn_once(struct records_reader *reader, const struct sti_serde_deco
     }
 }
 
+/* A stream warns of a condition once, when it has compared all records that it has. That
+ * leaves reader->warning free for a record that cannot be read. */
+static void review_report(struct records_reader *reader)
+{
+    if (reader->queue.count == 0 && reader->output->warn != NULL &&
+        records_review_warning(&reader->review) != NULL) {
+        char *other = reader->warning;
+
+        reader->warning = reader->review.warning;
+        reader->output->warn(reader);
+        reader->warning = other;
+        reader->review.met = UINT64_MAX;
+    }
+}
+
 /* Take one step with a piece that is done. It may end the reader, and so clear the queue. */
 static void piece_step(struct records_reader *reader, struct records_entry *entry)
 {
@@ -350,6 +365,9 @@ static void piece_step(struct records_reader *reader, struct records_entry *entr
     }
 
     warn_once(reader, call);
+    if (entry->next_row == 0) {
+        records_review_add(&reader->review, piece);
+    }
     if (entry->next_row < piece->rows.len / sizeof *rows) {
         size_t index = entry->next_row++, begin = index > 0 ? rows[index - 1].end : 0;
         after.offset = rows[index].offset + 1;
@@ -383,7 +401,10 @@ void records_queue_run(struct records_reader *reader)
         } else if (entry->next_row > 0 || records_piece_is_done(entry->claim.piece)) {
             piece_step(reader, entry);
         } else {
-            return;
+            break;
         }
+    }
+    if (reader->phase == RECORDS_READING) {
+        review_report(reader);
     }
 }

@@ -67,6 +67,8 @@ struct records_piece {
     /* The results. They are constant once records_piece_is_done has returned true. */
     struct sti_serde_decode call;
     struct records_text lines, rows; /* the latter is an array of struct records_row */
+    uint64_t met;                    /* see struct records_review */
+    struct records_text doubts; /* for each, the index of a condition in one byte, and a string */
 
     /* The rest belongs to decode.c. @locks plugin->mu */
     LIST_ENTRY(records_piece) in_bucket;
@@ -97,6 +99,21 @@ int records_piece_claim(struct records_claim *claim, const struct sti_serde_deco
 /* End a claim, if it has a piece. */
 void records_piece_release(struct records_claim *claim);
 bool records_piece_is_done(struct records_piece *piece);
+
+/* ---- review.c ---- */
+
+/* What a read has learned about the conditions of its filter. It starts zeroed. */
+struct records_review {
+    uint64_t met;     /* a bit for each condition that some record could meet */
+    uint64_t doubted; /* the bit of the one that `warning` is about */
+    char warning[320];
+};
+
+/* The `visit_condition` of a piece. */
+void records_review_note(struct sti_serde_decode *call, uint32_t index, const char *warning);
+void records_review_add(struct records_review *review, const struct records_piece *piece);
+/* @return why no record so far could meet a condition; or NULL */
+const char *records_review_warning(const struct records_review *review);
 
 /* ---- reader.c and queue.c ---- */
 
@@ -169,7 +186,8 @@ struct records_reader {
     struct records_cursor cursor; /* a read of one partition has only that place */
     struct records_queue queue;
     struct records_claim check; /* of the filter */
-    struct records_text text;   /* for the listener; it is empty between callbacks */
+    struct records_review review;
+    struct records_text text; /* for the listener; it is empty between callbacks */
 
     bool is_from_beginning;
     bool has_start;  /* the cursor has all first offsets */
