@@ -201,6 +201,13 @@ static bool schemas_check(struct records_post *post)
         return false;
     }
 
+    if (post->format == RECORDS_OTHER && post->schemas[RECORDS_VALUE].id != 0) {
+        records_refuse(request, 415,
+                       "the topic has a schema: send " RECORDS_JSON ", or " RECORDS_BYTES
+                       " to store the bytes as they are");
+        return false;
+    }
+
     for (enum records_part part = 0; part < RECORDS_PARTS; part++) {
         const char *name = part_names[part];
         if (records_has_schemas(post->format) && lacks_schema(post, part)) {
@@ -332,8 +339,10 @@ static void misfit_explain(struct records_post *post, const struct sti_serde_enc
     }
 
     bool is_of_topic = post->schemas[place % RECORDS_PARTS].is_of_topic;
-    refusal_set(post, 422, "%s%s%s", record, is_of_topic ? "the topic has a schema: " : "",
-                call->err.msg);
+    bool may_be_raw = post->format == RECORDS_UNTYPED && strstr(call->err.msg, "not JSON") != NULL;
+    refusal_set(post, call->status == STI_E_MESSAGE_TOO_LARGE ? 413 : 422, "%s%s%s%s", record,
+                is_of_topic ? "the topic has a schema: " : "", call->err.msg,
+                may_be_raw ? "; for raw bytes, use the Content-Type " RECORDS_BYTES : "");
 }
 
 static void on_encoded(struct sti_serde_encode *call)
@@ -343,7 +352,8 @@ static void on_encoded(struct sti_serde_encode *call)
 
     if (status == STI_OK || post->encoder.status != 0) {
         /* `on_value` has the result. */
-    } else if (status == STI_E_INVALID_ARGUMENT || status == STI_E_NOT_FOUND) {
+    } else if (status == STI_E_INVALID_ARGUMENT || status == STI_E_NOT_FOUND ||
+               status == STI_E_MESSAGE_TOO_LARGE) {
         misfit_explain(post, call);
     } else {
         refusal_set(post, sti_http_status_of(&(struct sti_err){.code = status}),
@@ -382,6 +392,7 @@ static void encoding_begin(struct records_post *post)
     call->visit = on_value;
     call->done = on_encoded;
     call->user = post;
+    call->flags = post->format == RECORDS_ENVELOPE_AVRO ? STI_SERDE_AVRO_JSON : 0;
 
     wait_begin(post);
     int rc = call->value_count == 0 ? STI_OK

@@ -9,7 +9,8 @@
 #include "post.h"
 #include "streamit/text.h"
 
-#define EVENT_PREFIX "ce-"
+#define EVENT_PREFIX     "ce-"
+#define TIMESTAMP_MS_MIN INT64_C(100000000000) /* in 1973 */
 
 static bool is_listed(const struct sti_option_strings *list, const char *name,
                       int (*compare)(const char *, const char *))
@@ -54,12 +55,13 @@ static bool resembles(const char *name, const char *word)
 }
 
 /* A webhook may have parameters of its own. But with a mistyped one, a record would silently lose its
- * key, its partition or its schema. */
+ * key, its partition, its time or its schema. */
 static bool parameter_read(struct records_post *post, size_t index)
 {
     const struct sti_http_request *request = post->request;
     const struct sti_http_field *field = &request->parameters[index];
-    bool is_ours = strcmp(field->name, "key") == 0 || strcmp(field->name, "partition") == 0;
+    bool is_ours = strcmp(field->name, "key") == 0 || strcmp(field->name, "partition") == 0 ||
+                   strcmp(field->name, "timestamp") == 0;
 
     if (is_ours && sti_http_find(request->parameters, index, field->name) != NULL) {
         records_refuse(request, 400, "the query parameter %s is given twice", field->name);
@@ -77,11 +79,33 @@ static bool parameter_read(struct records_post *post, size_t index)
     }
     if (!is_ours &&
         (resembles(field->name, "key") || resembles(field->name, "partition") ||
-         resembles(field->name, "key_schema_id") || resembles(field->name, "value_schema_id"))) {
+         resembles(field->name, "timestamp") || resembles(field->name, "key_schema_id") ||
+         resembles(field->name, "value_schema_id"))) {
         records_refuse(request, 400,
-                       "unknown query parameter \"%.40s\"; this request takes key, partition, and "
-                       "those of the option `parameters`",
+                       "unknown query parameter \"%.40s\"; this request takes key, partition, "
+                       "timestamp, and those of the option `parameters`",
                        field->name);
+        return false;
+    }
+    return true;
+}
+
+/* A webhook's own `timestamp` is often in seconds. With it, retention would soon delete the record. */
+static bool timestamp_read(struct records_post *post)
+{
+    const struct sti_http_request *request = post->request;
+    const struct sti_http_field *field = sti_http_parameter(request, "timestamp");
+    if (field == NULL || is_listed(&records_conf_of(request)->parameters, field->name, strcmp)) {
+        return true;
+    }
+
+    const struct records_span text = {field->value, field->value_len};
+    if (!records_parse_number(text, INT64_MAX, &post->defaults.timestamp_ms) ||
+        post->defaults.timestamp_ms < TIMESTAMP_MS_MIN) {
+        records_refuse(request, 400,
+                       "timestamp: expected milliseconds since 1970, with at least 12 digits, "
+                       "found \"%.40s\"; list a webhook's own parameter in the option `parameters`",
+                       field->value);
         return false;
     }
     return true;
@@ -115,7 +139,7 @@ static bool query_read(struct records_post *post)
     if (key != NULL) {
         post->defaults.parts[RECORDS_KEY] = (struct records_span){key->value, key->value_len};
     }
-    return true;
+    return timestamp_read(post);
 }
 
 /* ---- the headers ----------------------------------------------------------------------------- */

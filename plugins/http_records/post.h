@@ -55,7 +55,7 @@ struct records_post {
     const struct sti_http_request *request;
     atomic_uint refs; /* of the request, and of a call that it waits for */
     enum records_format format;
-    struct records_item defaults; /* the key and partition of the path and the query */
+    struct records_item defaults; /* what the path and the query say for all records */
 
     /* The body and its records. All this is freed when they are published. */
     struct records_span body;
@@ -74,7 +74,7 @@ struct records_post {
     /* The response. */
     bool is_published;
     size_t results, stored;
-    struct sti_err failure; /* its error, if no record is stored */
+    struct sti_err failure; /* the error of a record, which may become its own */
     size_t pending_len;
     char pending[]; /* results that are not written yet */
 };
@@ -93,7 +93,7 @@ void records_post_unref(struct records_post *post);
 
 /* ---- fields.c ---- */
 
-/* Take the key, the partition and the shared headers from the query and the request's headers. */
+/* Take the defaults and the shared headers from the query and the request's headers. */
 bool records_fields_read(struct records_post *post);
 
 /* ---- gzip.c ---- */

@@ -1,8 +1,8 @@
 /* produce.c -- POST: stores the records of a body, and responds with their results. See post.h.
  *
  * Each record has a result of its own. Results come in the order of the records, so they go straight
- * into the response. Its status is 200 if any record is stored, because a client that sees an error
- * may send all records again. Otherwise it is that of the error.
+ * into the response. A client of the REST proxy reads them, so it gets 200 if any record is stored.
+ * A sender of JSON lines reads only the status, so it gets 200 only if all are.
  */
 #include <ctype.h>
 
@@ -143,17 +143,39 @@ static bool begins_an_object(struct records_span text)
     return at < text.len && text.data[at] == '{';
 }
 
-static bool single_read(struct records_post *post)
+/* A body that says it is JSON must be, also without a schema. */
+static bool document_check(const struct records_post *post)
 {
-    if (post->format == RECORDS_UNTYPED) {
-        post->format = begins_an_object(post->body) ? RECORDS_DOCUMENT : RECORDS_RAW;
+    struct records_span text = post->body, value;
+    struct sti_err err;
+
+    (void)sti_text_trim(&text.data, &text.len);
+    if (records_json_check(text, &value, &err) == STI_OK) {
+        return true;
     }
 
+    const char *newline = memchr(text.data, '\n', text.len);
+    text.len = newline != NULL ? (size_t)(newline - text.data) : 0;
+    (void)sti_text_trim(&text.data, &text.len);
+    records_refuse(post->request, 422, "the body is %s; %s", err.msg,
+                   records_json_check(text, &value, NULL) == STI_OK
+                       ? "for JSON lines, use the Content-Type application/x-ndjson"
+                       : "for raw bytes, use the Content-Type " RECORDS_BYTES);
+    return false;
+}
+
+static bool single_read(struct records_post *post)
+{
+    bool is_json = post->format == RECORDS_DOCUMENT ||
+                   (post->format == RECORDS_UNTYPED && begins_an_object(post->body));
+
     /* With a byte order mark, a filter or a consumer would not take the value for JSON. */
-    const char *refusal =
-        post->format == RECORDS_DOCUMENT ? sti_text_start(&post->body.data, &post->body.len) : NULL;
+    const char *refusal = is_json ? sti_text_start(&post->body.data, &post->body.len) : NULL;
     if (refusal != NULL) {
         records_refuse(post->request, 400, "the body: %s", refusal);
+        return false;
+    }
+    if (post->format == RECORDS_DOCUMENT && !document_check(post)) {
         return false;
     }
 
@@ -258,31 +280,44 @@ static void pending_flush(struct records_post *post)
     post->pending_len = 0;
 }
 
+/* Status 503 tells a client to try again, so the result of the record must too. A full disk has no
+ * trait, but a client that gave its records up would lose them. */
+static bool may_retry(const struct sti_err *err)
+{
+    return (err->traits & (STI_TRAIT_RETRIABLE | STI_TRAIT_INDEFINITE)) != 0 ||
+           sti_http_status_of(err) == 503;
+}
+
 static void failure_write(struct records_post *post, const struct sti_err *err)
 {
     struct records_writer out = {.request = post->request};
 
-    /* Status 503 tells a client to try again, so the result of the record must too. A full disk has
-     * no trait, but a client that gave its records up would lose them. */
-    bool may_retry = (err->traits & (STI_TRAIT_RETRIABLE | STI_TRAIT_INDEFINITE)) != 0 ||
-                     sti_http_status_of(err) == 503;
     records_write(&out, "{\"partition\":null,\"offset\":null,\"error_code\":%d,\"error\":",
-                  may_retry ? RETRIABLE : NOT_RETRIABLE);
+                  may_retry(err) ? RETRIABLE : NOT_RETRIABLE);
     records_write_reason(&out, err);
     records_write(&out, "}");
     records_flush(&out);
 
-    /* The status of a refusal promises that nothing is stored, so an unknown outcome wins. */
-    if (post->failure.code == STI_OK || (err->traits & STI_TRAIT_INDEFINITE) != 0) {
+    /* The status of a refusal promises that the record is not stored, so an unknown outcome wins.
+     * And no client may give up a record that a retry would store. */
+    if (post->failure.code == STI_OK || (err->traits & STI_TRAIT_INDEFINITE) != 0 ||
+        (may_retry(err) && !may_retry(&post->failure))) {
         post->failure = *err;
     }
 }
 
-static void results_respond(const struct records_post *post)
+static void results_respond(struct records_post *post)
 {
     struct records_writer out = {.request = post->request};
 
-    if (post->stored == 0) {
+    if (post->stored < (post->format == RECORDS_LINES ? post->count : 1)) {
+        if (post->stored > 0) {
+            uint32_t traits = post->failure.traits;
+            (void)sti_err_wrap(&post->failure, post->failure.code,
+                               "only %zu of %zu lines are stored, as `offsets` shows", post->stored,
+                               post->count);
+            post->failure.traits = traits;
+        }
         records_write(&out, "],");
         records_respond_error(&out, &post->failure);
         return;

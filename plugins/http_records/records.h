@@ -16,7 +16,8 @@
 #include "streamit/http.h"
 #include "streamit/serde.h"
 
-#define RECORDS_JSON "application/json"
+#define RECORDS_JSON  "application/json"
+#define RECORDS_BYTES "application/octet-stream"
 
 struct records_conf {
     int64_t records_max;
@@ -106,8 +107,9 @@ void records_describe(const struct sti_http_request *request, int32_t partition)
 
 /* What the Content-Type of a POST says about its body. */
 enum records_format {
-    RECORDS_RAW,             /* one record, which is stored as it is */
-    RECORDS_UNTYPED,         /* the same, unless it begins like a JSON object */
+    RECORDS_RAW,             /* one record, which is always stored as it is */
+    RECORDS_OTHER,           /* the same, but a topic with a schema for values refuses it */
+    RECORDS_UNTYPED,         /* one record, which must be JSON if the topic has such a schema */
     RECORDS_DOCUMENT,        /* one record in JSON */
     RECORDS_LINES,           /* a JSON value in each line */
     RECORDS_UNSUPPORTED,     /* an unknown type of the REST proxy */

@@ -42,6 +42,7 @@ enum records_format records_format_of(const char *content_type)
                  {"", RECORDS_UNTYPED},
                  {"text/plain", RECORDS_UNTYPED},
                  {"application/x-www-form-urlencoded", RECORDS_UNTYPED},
+                 {RECORDS_BYTES, RECORDS_RAW},
                  {RECORDS_JSON, RECORDS_DOCUMENT},
                  {"text/json", RECORDS_DOCUMENT},
                  {"application/x-ndjson", RECORDS_LINES},
@@ -64,7 +65,7 @@ enum records_format records_format_of(const char *content_type)
     /* Such as application/cloudevents+json (RFC 6839, section 3.1). */
     size_t len = strlen("+json");
     bool is_json = type.len > len && strncasecmp(type.data + type.len - len, "+json", len) == 0;
-    return is_json ? RECORDS_DOCUMENT : RECORDS_RAW;
+    return is_json ? RECORDS_DOCUMENT : RECORDS_OTHER;
 }
 
 /* The parameter q of the range at the start of `text`, in thousandths. */

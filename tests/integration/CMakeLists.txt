@@ -22,6 +22,7 @@ streamit_test(integration_console_browser LABELS integration COMMAND test_consol
 streamit_test(integration_console_schemas LABELS integration COMMAND test_console_schemas.py)
 streamit_scripts(integration client client_transactions flow forwarding grpc_streams hostile limits reload roundtrip scrapes validators LABELS integration threads)
 streamit_scripts(integration http_encoding LABELS integration threads)
+streamit_scripts(integration http_fitting LABELS integration)
 streamit_scripts(integration http_records schema_identity schema_registry serde LABELS integration threads)
 streamit_test(integration_http_reads LABELS integration threads COMMAND test_http_reads.py Topics Pages Gaps)
 streamit_test(integration_http_reads_live LABELS integration threads COMMAND test_http_reads.py Streams Schemas Rights)
