@@ -202,7 +202,6 @@ FILE_OF(pages_js, js, "pages.js")
 FILE_OF(schemas_js, js, "schemas.js")
 FILE_OF(formats_js, js, "formats.js")
 FILE_OF(fitting_js, js, "fitting.js")
-FILE_OF(json_schema_js, js, "json_schema.js")
 
 static const struct route {
     const char *path;
@@ -232,7 +231,6 @@ static const struct route {
               {"/actions.js", page_actions_js, true},
               {"/schemas.js", page_schemas_js, true},
               {"/fitting.js", page_fitting_js, true},
-              {"/json_schema.js", page_json_schema_js, true},
               {"/formats.js", page_formats_js, true}};
 
 static const char hint[] = "Pages: /, /metrics, /live, /ready, /in-sync and /version.\n";

@@ -12,33 +12,6 @@ from registry_case import Api, record
 from schema_registry import framed
 from secured_node import PASSWORD
 
-# A schema, a value that fits it, and one that does not.
-JSON_SCHEMAS = [
-    ({"type": "integer"}, 2.0, 2.5),
-    ({"type": ["string", "null"], "minLength": 1, "maxLength": 1, "pattern": "^\\P{L}"}, "😀", "a"),
-    ({"enum": [{"a": 1, "b": 2}]}, {"b": 2, "a": 1}, {"a": 1}),
-    ({"const": None}, None, 0),
-    ({"minimum": 1, "exclusiveMinimum": True}, 2, 1),
-    ({"exclusiveMaximum": 0}, -1, 0),
-    ({"multipleOf": 0.01}, 19.99, 19.995),
-    ({"required": ["toString"]}, {"toString": 1}, {}),
-    ({"patternProperties": {"^x": {}}, "additionalProperties": False}, {"x1": 1}, {"constructor": 1}),
-    ({"items": [{"type": "string"}], "additionalItems": False}, ["a"], ["a", 1]),
-    ({"prefixItems": [{}], "items": {"type": "string"}, "uniqueItems": True}, [1, "a"], ["a", "a"]),
-    ({"contains": {"type": "string"}}, [1, "a"], [1]),
-    ({"dependencies": {"a": ["b"]}}, {"b": 1}, {"a": 1}),
-    ({"oneOf": [{"minimum": 2}, {"maximum": 5}]}, 1, 3),
-    ({"if": {"minimum": 2}, "then": {"maximum": 3}, "else": {"not": {"const": 0}}}, 3, 0),
-    (
-        {"properties": {"next": {"$ref": "#"}, "n": {"$ref": "#/$defs/a~1b"}}, "$defs": {"a/b": False}},
-        {},
-        {"next": {"n": 1}},
-    ),
-    # What cannot be checked refuses nothing.
-    ({"type": "string", "oneOf": [{"format": "date"}, {"format": "email"}], "not": {"$ref": "elsewhere"}}, "a@b.c", 1),
-    ({"type": "string", "pattern": "(?i)a++", "allOf": [{"$ref": "#/allOf/0"}]}, "b", 1),
-]
-
 
 @unittest.skipUnless(browser.PROGRAM, "no Chromium here: apt-get install chromium-headless-shell")
 class Previews(ConsoleChecks):
@@ -214,7 +187,7 @@ class Previews(ConsoleChecks):
         self.register("amount", json.dumps({"type": "number", "minimum": 0}), schemaType="JSON")
         order = {"type": "object", "required": ["id"], "properties": {"total": {"$ref": "amount.json"}}}
         references = [{"name": "amount.json", "subject": "amount", "version": 1}]
-        self.register("orders-value", json.dumps(order), schemaType="JSON", references=references)
+        schema_id = self.register("orders-value", json.dumps(order), schemaType="JSON", references=references)
 
         self.open("topic=orders")
         self.assertIn("the field id is missing", keys.do("Send a record", value="{}"))
@@ -224,9 +197,13 @@ class Previews(ConsoleChecks):
         self.assertIn("field total: it must be at least 0", keys.do("Send again", value='{"id": 1, "total": -5}'))
         self.assertEqual(len(self.stored("orders")), 1)
 
-        for schema, *values in JSON_SCHEMAS:
-            check = f"({{violationOf}}) => {json.dumps(values)}.map(value => !violationOf({json.dumps(schema)}, value))"
-            self.assertEqual(self.page.run(f"loadModule('json_schema').then({check})"), [True, False], schema)
+        # Bytes that are sent again unchanged are validated too.
+        self.do("topic create copies")
+        data = framed(schema_id, b'{"total": 5}')
+        act(self.host, "produce", {"name": "copies", "value_len": len(data)}, basic("admin"), data)
+        self.open("topic=copies&partition=0&offset=0&open=1")
+        self.assertIn("the field id is missing", keys.do("Send again", topic="orders"))
+        self.assertEqual(len(self.stored("orders")), 1)
 
     def check_changing_a_password(self):
         keys = self.keys

@@ -256,7 +256,7 @@ async function produce(topic, wanted, fields, isMeant) {
   // The topic may have got a schema since the dialog was opened. The form then offers it.
   const schemas = await loadSchemas(topic);
   for (const one of fields.slice(0, 2)) one.offer(schemas[one.name]?.encoders);
-  await checkFitting(topic, {key: framedOf(record, 'key'), value: framedOf(record, 'value')}, schemas, (part, id) => isMeant(part, id, schemas), state.page.closing.signal);
+  await checkFitting(topic, {key: framedOf(record, 'key'), value: framedOf(record, 'value')}, schemas, (part, id) => isMeant(part, id, schemas));
 
   const {partition, offset} = await act('produce', {name: topic, partition: wanted, key_len: key?.length, value_len: value?.length}, body);
   return [`Sent to ${topic}: `, link(`partition ${partition}, offset ${offset}`, {topic, partition, offset, open: 1})];

@@ -48,7 +48,8 @@ function schemaOfRecords(records, column) {
 }
 
 // @return {key, value}. Each is null without a schema, or else {about: a sentence, encoders: as encodersOf}.
-// With encoders it also has `latest`, the result of askSubjects, and isRecent(id): whether a recent record has that schema.
+// With encoders it also has `latest`, the result of askSubjects; isRecent(id): whether a recent record has that schema;
+// and validate(id, payload), which throws if that is a JSON Schema which the payload does not fit.
 export async function topicSchemas(topic, closed) {
   let recent;
 
@@ -63,8 +64,15 @@ export async function topicSchemas(topic, closed) {
     // Only records say which message of a Protobuf schema the topic has.
     const newest = latest.type === 'PROTOBUF' && await sample().catch(() => null);
     const encoders = await encodersOf(topic, part, newest?.id === found.id ? newest : found, closed), [{format}] = encoders;
-    const caveat = format === 'JSON' && latest.reason ? ' The console cannot validate it.' : '';
-    return {encoders, latest, isRecent, about: `Write the ${part} as JSON. It is sent as ${format} with schema ${found.id}, from ${found.source}.${caveat}`};
+
+    // Bytes that were copied or written as hex have not passed the encoder, which validates JSON.
+    const validate = async (id, payload) => {
+      const [encoder] = format === 'JSON' ? await encodersOf(topic, part, {id}, closed) : [];
+      if (encoder?.format !== 'JSON') return;
+      await encoder.encode(payload);
+      if (part === 'key') JSON.parse(utf8(payload)); // the encoder also takes a key without quotes
+    };
+    return {encoders, latest, isRecent, validate, about: `Write the ${part} as JSON. It is sent as ${format} with schema ${found.id}, from ${found.source}.`};
   }
 
   const [key, value] = await Promise.all([['key', KEY], ['value', VALUE]].map(([part, column]) =>
