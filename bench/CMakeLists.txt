@@ -31,6 +31,7 @@ streamit_bench_program(raw_call baselines/call.c streamit_client)
 streamit_bench_program(raw_produce baselines/produce.c streamit_batch streamit_proto streamit_grpc)
 streamit_bench_program(raw_transactions loads/transactions.c streamit_client)
 target_sources(raw_transactions PRIVATE ../programs/cli/histogram.c)
+streamit_bench_program(validation validation.c lib_serde_codecs)
 streamit_bench_program(planner planner.c streamit_broker)
 streamit_bench_program(storage storage.c streamit_batch streamit_test_host ${CMAKE_DL_LIBS})
 

@@ -1,12 +1,14 @@
 #!/usr/bin/python3
 """The CPU time that `streamit consume` and `produce` need for JSON, Avro and Protobuf, in about two minutes:
 
-    ninja -C build programs && bench/records.py [--beside OLD_BUILD] [--records N] [--rounds N] [--write]
+    ninja -C build programs validation && bench/records.py [--beside OLD_BUILD] [--records N] [--rounds N] [--write]
 
 It prints ratios of user and system time, each the median of its rounds; less is better. The node's time does not count.
 `consume` is compared with `kcat -J` on the same records as text, and a filter with `jq` on a file. With --beside,
 `produce` is compared with the command of another build. There are two shapes: orders of 200 bytes with two nested
 items, and readings of 700 bytes with long fractions, a map, and text that is not ASCII.
+
+The orders are also validated with a JSON Schema, which may take twice the time of parsing them.
 """
 
 import argparse
@@ -121,6 +123,30 @@ SHAPES = [
 ]
 
 
+def closed(**properties: object) -> dict[str, object]:
+    return {"type": "object", "properties": properties, "required": [*properties], "additionalProperties": False}
+
+
+def order_schema(**sku: object) -> dict[str, object]:
+    """The keywords `sku` apply to that field of each item."""
+    money = {"$ref": "#/definitions/money"}
+    item = closed(sku={"type": "string", **sku}, count={"type": "integer", "minimum": 1}, price=money)
+    return closed(
+        id={"type": "integer"},
+        customer={"type": "string", "minLength": 1, "maxLength": 80},
+        status={"enum": ["NEW", "PAID", "SHIPPED"]},
+        total=money,
+        city={"type": "string"},
+        items=array(item) | {"minItems": 1},
+    ) | {"definitions": {"money": {"type": "number", "minimum": 0}}}
+
+
+def validation_ratio(schema: object, lines: Path) -> float:
+    path = lines.with_name("schema.json")
+    path.write_text(json.dumps(schema), encoding="utf-8")
+    return float(subprocess.check_output([Path(harness.BUILD, "bench", "validation"), path, lines], timeout=600))
+
+
 def cpu_s(*args: object) -> float:
     """Run a program to its end."""
     before = resource.getrusage(resource.RUSAGE_CHILDREN)
@@ -191,6 +217,10 @@ def main() -> None:
                     ]
                     for name in sorted(rounds[0]):
                         figures.add(f"{shape.name}: {name}", statistics.median(one[name] for one in rounds), "times")
+                    if shape.make is order:
+                        for name, sku in ("", {}), (" with two patterns", {"pattern": "^sku-[0-9]+$"}):
+                            ratio = validation_ratio(order_schema(**sku), lines)
+                            figures.add(f"orders: validation{name} / parsing", ratio, "times")
         finally:
             node.stop()
 
