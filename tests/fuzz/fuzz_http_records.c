@@ -26,7 +26,7 @@ extern const struct sti_plugin sti_plugin_http_records;
 static struct {
     FILE *response;
     int status, holds;
-    bool is_woken;
+    bool is_woken, has_lines;
     uint64_t published;
     uLong checksum;        /* of the records */
     const json_t *records; /* those of an envelope with JSON, if Jansson can read it */
@@ -260,7 +260,8 @@ static void check_response(const char *text, size_t len)
 
     const json_t *offsets = json_object_get(response, "offsets");
     if (seen.published > 0) {
-        FUZZ_EXPECT(seen.status == 200);
+        /* Every other record has failed. */
+        FUZZ_EXPECT(seen.has_lines && seen.published > 1 ? seen.status >= 500 : seen.status == 200);
         FUZZ_EXPECT(seen.published == (offsets != NULL ? json_array_size(offsets) : 1));
         FUZZ_EXPECT(seen.records == NULL || seen.published == json_array_size(seen.records));
     } else {
@@ -305,6 +306,7 @@ static uLong serve(struct sti_http_request request, const json_t *records)
     memset(&seen, 0, sizeof seen);
     seen.response = open_memstream(&response, &response_len);
     seen.records = records;
+    seen.has_lines = records_format_of(sti_http_header(&request, "content-type")) == RECORDS_LINES;
     request.state = &state;
 
     handler->request(&request);

@@ -73,7 +73,7 @@ class Subjects(EncodingCase):
         self.register("padded-value", record(filler=("string", "x" * 5000)))
 
         self.assert_error(self.post_json({"item": 5}), 422, "the topic has a schema")
-        self.assert_error(self.http.post("t", b"", content_type="application/json"), 422, "not JSON")
+        self.assert_error(self.http.post("t", b"", content_type="application/json"), 422, "not valid JSON")
         records = [{"key": 1}, {"value": TEA}, {"value": {"item": "tea", "cents": "x"}}]
         for cause in "records[2]: ", "cents":
             self.assert_error(self.http.post_records("t", records), 422, cause)
