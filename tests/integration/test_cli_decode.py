@@ -247,7 +247,7 @@ class Decode(harness.TestCase):
         self.assertEqual(self.stored()[2 * len(values) :], [framed(ids[0], data) for data in expected])
 
     def test_json_schema_keeps_the_digits_of_numbers(self):
-        prefix, text = self.frame(JSON, b""), r'{"value":19.99,"n":[1.10,{"key":"\",}"}]}'
+        prefix, text = self.frame(JSON | {"schema": "{}"}, b""), r'{"value":19.99,"n":[1.10,{"key":"\",}"}]}'
         self.produce([prefix + text.encode()], [prefix + b"1e2"])
 
         self.send(self.consume("--format", "json", "--schema-registry", self.registry.url).out, "--format", "json")
