@@ -423,6 +423,18 @@ static void encoding_end(struct records_post *post)
     }
 }
 
+/* True if a body that is not called JSON begins with the ID of the topic's schema. Its sender has
+ * encoded it, as for `streamit produce`. */
+static bool is_encoded(const struct records_post *post)
+{
+    uint32_t wanted = post->schemas[RECORDS_VALUE].id;
+    struct sti_schema_id id;
+
+    return (post->format == RECORDS_UNTYPED || post->format == RECORDS_OTHER) && wanted != 0 &&
+           sti_schema_id_parse((const uint8_t *)post->body.data, post->body.len, &id) > 0 &&
+           !id.has_guid && id.number == wanted;
+}
+
 bool records_encode(struct records_post *post)
 {
     struct records_encoder *encoder = &post->encoder;
@@ -449,6 +461,9 @@ bool records_encode(struct records_post *post)
         }
         if (!records_has_schemas(post->format) && post->schemas[RECORDS_KEY].id == 0 &&
             post->schemas[RECORDS_VALUE].id == 0) {
+            return true;
+        }
+        if (is_encoded(post)) {
             return true;
         }
         if (!schemas_check(post)) {

@@ -60,11 +60,11 @@ class Subjects(EncodingCase):
         for headers in {"content_type": form}, {"content_type": "text/plain;charset=UTF-8"}, {}:
             self.assert_error(self.http.post("t", b'{"item": 5}', **headers), 422, "the topic has a schema")
             self.http.post("t", b"\xef\xbb\xbf\n" + json.dumps(TEA).encode(), ce_id="1", **headers)
-        self.assert_error(self.http.post("t", value, content_type=form), 422, "application/octet-stream")
+        self.http.post("t", value, content_type=form)
         self.http.post("plain", b"{ no JSON ", content_type=form)
 
         typed = [(b"content-type", form.encode())]
-        self.assertEqual(self.stored(), [(None, value, event)] * 3)
+        self.assertEqual(self.stored(), [(None, value, event)] * 3 + [(None, value, typed)])
         self.assertEqual(self.stored("plain"), [(None, b"{ no JSON ", typed)])
 
     def test_a_request_with_a_record_that_does_not_fit_stores_nothing(self):

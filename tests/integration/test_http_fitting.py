@@ -99,7 +99,7 @@ class Fitting(EncodingCase):
     def test_raw_bytes_enter_a_topic_with_a_schema_only_when_asked_for(self):
         self.begin()
         self.register("t-value", ORDER)
-        for body in b'[{"item":"tea"}]', b"// orders\n{}", '{"item":"tea"}'.encode("utf-16"), b"":
+        for body in b'[{"item":"tea"}]', b"// orders\n{}", '{"item":"tea"}'.encode("utf-16"), b"", framed(99, b"\0"):
             for kind in "text/plain", "application/x-www-form-urlencoded":
                 self.assert_error(self.http.post("t", body, content_type=kind), 422, "the topic has a schema")
         self.assert_error(self.http.post("t", "tea,4", content_type="text/csv"), 415, "application/octet-stream")
