@@ -372,7 +372,7 @@ static const struct jsv_object *document_compile(const struct jsv_object *outer,
 
     resource_begin(object, uri);
     queue_run(outer->compiler);
-    return outer->work->rc == STI_OK ? object : NULL;
+    return outer->work->rc == STI_OK && object->resource != NULL ? object : NULL;
 }
 
 static const struct jsv_rule *documents_compile(struct jsv_compiler *compiler, const json_t *json)

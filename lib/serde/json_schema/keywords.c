@@ -530,7 +530,7 @@ static const struct keyword reference_keywords[] = {
     {"definitions", inactive_compile, JSV_ANY, SCHEMAS},
     {"$defs", inactive_compile, JSV_ANY, SCHEMAS},
     {"$ref", ref_compile, JSV_ANY, false},
-    {NULL}};
+    {0}};
 
 static const struct keyword validation_keywords[] = {
     {"type", type_compile, JSV_ANY, 0},
@@ -551,7 +551,7 @@ static const struct keyword validation_keywords[] = {
     {"maxProperties", size_compile, JSV_OBJECT, MAXIMUM},
     {"required", properties_compile, JSV_OBJECT, NAMES},
     {"dependentRequired", dependent_compile, JSV_OBJECT, 0},
-    {NULL}};
+    {0}};
 
 /* The last two need the results of all others. */
 static const struct keyword other_keywords[] = {
@@ -578,7 +578,7 @@ static const struct keyword other_keywords[] = {
     {"contentSchema", inactive_compile, JSV_ANY, SCHEMA},
     {"unevaluatedItems", single_compile, JSV_ARRAY, JSV_UNEVALUATED},
     {"unevaluatedProperties", single_compile, JSV_OBJECT, JSV_UNEVALUATED},
-    {NULL}};
+    {0}};
 
 static_assert(sizeof reference_keywords + sizeof validation_keywords + sizeof other_keywords <=
                   CHECKS_MAX * sizeof(struct keyword),
