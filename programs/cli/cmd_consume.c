@@ -255,6 +255,7 @@ static int run(struct cli *cli, int argc, char **argv)
     c->count = c->selection.last = -1;
     c->matches = json_object();
     c->parallel = 1;
+    c->pipe.fd = STDOUT_FILENO;
     c->exec = (struct exec_options){.timeout_ms = EXEC_TIMEOUT_MS_DEFAULT,
                                     .batch_bytes = BATCH_BYTES_DEFAULT,
                                     .batch_records = INT64_MAX};
@@ -320,9 +321,7 @@ static const struct cli_option consume_options[] = {
     {"name", "T", OPT_TOPIC, NULL},
     {"partition", "P", OPT_PARTITION, "only these partitions of each topic: 3, or 0,2,4-7"},
     {"from", "W", OPT_FROM, CLI_START_HELP " (default end: new records only)"},
-    {"last", "N", OPT_LAST,
-     "start N records before the end of each partition; aborted records and the markers of "
-     "transactions count too"},
+    {"last", "N", OPT_LAST, "start N records before the end of each partition"},
     {"count", "N", OPT_COUNT, "stop after N records"},
     {"until-end", NULL, OPT_UNTIL_END,
      "stop at what was the end when the command started; see also --isolation. Without a group, "
@@ -334,7 +333,7 @@ static const struct cli_option consume_options[] = {
      "--from then defaults to beginning"},
     {"filter", "FILTER", OPT_FILTER,
      "print and count only the records that match; repeatable, and all must match. A group commits "
-     "the other records too"},
+     "the other records too, but stops at one that the filter cannot read"},
     {"group", "G", OPT_GROUP,
      "read as a member of this consumer group, which stores how far it has read. --from applies to "
      "topics that are new to the group"},
@@ -389,8 +388,9 @@ const struct cli_command cli_consume = {
     "Numbers are compared exactly, and times in ISO 8601 as times (default zone: UTC).\n"
     "Put a text or name that looks like an expression in JSON's quotes: "
     "'\"first name\" ~ \"a or b\"'.\n"
-    "A group commits what it has written to a pipe, even if the reader then fails. --exec does "
-    "not. Its batch starts when it is full, or after about a second. Each --parallel member runs "
+    "A group commits a record when the reader of its pipe has taken it. Most programs read ahead, "
+    "so only --exec is safe if they fail. Its batch starts when it is full, or after about a "
+    "second. Each --parallel member runs "
     "one command at a time. An interrupt waits for the running commands; a second one ends them.\n"
     "With --count or --until-end, an outage of --timeout-ms is an error. Otherwise the command\n"
     "warns and keeps trying.\n"

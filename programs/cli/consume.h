@@ -12,6 +12,7 @@
 #include "decoder.h"
 #include "filter.h"
 #include "lib/base/buffer.h"
+#include "pipe.h"
 #include "selection.h"
 
 enum { POLL_MS = 200, REFRESH_MS = 2000, COMMIT_US = 1000000 };
@@ -36,9 +37,10 @@ struct consume {
     struct cli_filter *filter;
     struct cli_format *format;
     struct cli_decoder decoder;
-    pthread_mutex_t mu; /* protects standard output and the fields below */
-    uint64_t taken;     /* records counted against --count */
-    json_t *matches;    /* the partitions that are read because of a pattern, as TOPIC/PARTITION */
+    struct pipe_writer pipe; /* standard output */
+    pthread_mutex_t mu;      /* protects standard output and the fields below */
+    uint64_t taken;          /* records counted against --count */
+    json_t *matches; /* the partitions that are read because of a pattern, as TOPIC/PARTITION */
     uint64_t records, bytes;
     uint64_t first_us, last_us;
     struct histogram latency_us;
@@ -77,6 +79,7 @@ struct reader {
     struct sti_consumer *consumer;
     struct serde_reader shown; /* the record that is being filtered or printed */
     struct buffer out;
+    int64_t written_end; /* where its last write ends in consume.pipe */
     struct batch batch;
     struct assignment *assignments; /* none in a group */
     size_t assignment_count;
@@ -116,11 +119,11 @@ void reader_handle(struct reader *r, const struct sti_records *records);
 /* Keep the records from index `first` on out of the group's commits.
  * @param again  a later poll returns them; otherwise their partition is paused */
 void reader_put_back(struct reader *r, const struct sti_records *records, size_t first, bool again);
-/* Write the buffer or run the command, then commit. It is not an error if another member now owns a
- * partition, or if its topic was deleted.
+/* Deliver the buffer to standard output or to the command, then commit. It is not an error if
+ * another member now owns a partition, or if its topic was deleted.
  * @param offsets  NULL: the consumer's positions, so all records of the last poll must be handled */
 void reader_commit_at(struct reader *r, const struct sti_assigned *offsets, size_t count);
-/* Commit the positions, like reader_commit_at. */
+/* Commit the positions between two polls. The member stays in the group while its pipe is unread. */
 void reader_commit(struct reader *r);
 /* Join the group. */
 int reader_subscribe(struct reader *r, struct sti_err *err);

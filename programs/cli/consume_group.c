@@ -1,7 +1,8 @@
 /* consume_group.c -- a reader of `consume` as a member of a group.
  *
  * It commits every second, when a partition is revoked, and at the end, always after writing the
- * records. --until-end then waits until the group has committed the end offsets.
+ * records. If they go into a pipe, it first waits until they are read. --until-end ends when the
+ * group has committed the end offsets.
  *
  * With --exec, nothing is written before a commit is due or the batch is full. The reader then runs
  * the command, and commits if that succeeds. Otherwise the consumer's positions are ahead of what
@@ -13,6 +14,8 @@
 #include "consume.h"
 #include "exec.h"
 #include "lib/base/xalloc.h"
+
+enum { PIPE_WAIT_MS = 2000 }; /* between two polls, and after an interrupt */
 
 void reader_put_back(struct reader *r, const struct sti_records *records, size_t first, bool again)
 {
@@ -81,11 +84,54 @@ static void batch_run(struct reader *r)
     batch_clear(r, rc == STI_OK);
 }
 
+/* Wait until the pipe's reader has taken this member's records. If it does not, the member never
+ * commits again.
+ * @param may_poll  false within a poll, and while its records are in use */
+static void pipe_drain(struct reader *r, bool may_poll)
+{
+    struct consume *c = r->all;
+    enum pipe_state state = PIPE_UNREAD;
+    uint64_t warn_at_us = cli_now_us() + c->cli->timeout_ms * UINT64_C(1000);
+
+    while (!r->is_ahead) {
+        state = pipe_await(&c->pipe, r->written_end, PIPE_WAIT_MS);
+        if (state != PIPE_UNREAD || cli_interrupted) {
+            break;
+        }
+
+        if (cli_now_us() >= warn_at_us) {
+            cli_line(stderr, "warning: still waiting: the group commits records when they are read "
+                             "from standard output");
+            warn_at_us = UINT64_MAX;
+        }
+
+        /* The group would remove a member that does not poll, and a slow reader would then get the
+         * same records for ever. An error of the poll comes again. */
+        struct sti_records records;
+        if (may_poll && sti_consumer_poll(r->consumer, 0, &records, NULL) == STI_OK) {
+            if (records.lost_from >= 0) {
+                cli_warn_lost(&records);
+            }
+            reader_put_back(r, &records, 0, true);
+        }
+    }
+
+    if (state == PIPE_TAKEN || r->is_ahead) {
+        return;
+    }
+
+    r->is_ahead = true;
+    pthread_mutex_lock(&c->mu);
+    c->pipe_closed = true;
+    pthread_mutex_unlock(&c->mu);
+}
+
 void reader_commit_at(struct reader *r, const struct sti_assigned *offsets, size_t count)
 {
     struct sti_err err;
 
     reader_output(r);
+    pipe_drain(r, false);
     if (r->batch.records > 0) {
         batch_run(r);
     }
@@ -109,6 +155,8 @@ void reader_commit_at(struct reader *r, const struct sti_assigned *offsets, size
 
 void reader_commit(struct reader *r)
 {
+    reader_output(r);
+    pipe_drain(r, true);
     reader_commit_at(r, NULL, 0);
 }
 
@@ -119,7 +167,7 @@ static void on_rebalance(void *arg, enum sti_rebalance what, const struct sti_as
 
     r->connected = true;
     if (what == STI_REBALANCE_REVOKED) {
-        reader_commit(r);
+        reader_commit_at(r, NULL, 0);
     }
     if (what == STI_REBALANCE_LOST && r->batch.records > 0) {
         batch_clear(r, false); /* the next owner of the partitions reads these records */

@@ -252,6 +252,12 @@ int consume_run(struct consume *c)
     cli_progress_stop(progress);
     cli_filter_review(c->filter);
     consume_warn_of_new_topics(c);
+    if (c->pipe_closed && c->selection.common.group != NULL) {
+        cli_line(stderr,
+                 "warning: standard output was not read to its end, so group %s gets the last "
+                 "records again. --count stops after a number of records",
+                 c->selection.common.group);
+    }
     free(c->seems_new);
 
     if (rc == STI_OK && c->status != STI_OK) {

@@ -30,6 +30,7 @@ void reader_output(struct reader *r)
         ssize_t n = write(STDOUT_FILENO, r->out.data + pos, r->out.len - pos);
         if (n >= 0) {
             pos += (size_t)n;
+            r->written_end = c->pipe.written += n;
         } else if (errno == EPIPE) {
             c->pipe_closed = true; /* the pipe's reader has exited: not an error */
         } else if (errno != EINTR) {
@@ -255,7 +256,7 @@ static size_t emit_matches(struct reader *r, const struct sti_records *records, 
             fail_at(c, records, i, miss.outage);
             break;
         }
-        if (miss.is_unknown && c->exec.command != NULL) {
+        if (miss.is_unknown && c->selection.common.group != NULL) {
             fail_unread(c, records, i);
             break;
         }

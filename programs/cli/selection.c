@@ -12,6 +12,7 @@
 #include "lib/base/xalloc.h"
 #include "names.h"
 #include "parallel.h"
+#include "tail.h"
 
 /* ---- the options ---- */
 
@@ -255,14 +256,17 @@ static void partitions_list(const struct lookup *lookup)
 /* Get the offset --last records before the end, but not before the start of the log. */
 static int last_offset(const struct selection *s, struct selected_partition *p, struct sti_err *err)
 {
-    int64_t begin = 0, end = p->source->ends[p->index];
-    int rc = cli_list_offset(s->cli, p->source, p->index, STI_START_BEGINNING, &begin, err);
-    if (rc == STI_OK && !s->common.until_end) {
-        rc = cli_list_offset(s->cli, p->source, p->index, STI_START_END, &end, err);
-    }
+    struct tail_range range = {.topic = p->source->topic,
+                               .partition = p->index,
+                               .end = p->source->ends[p->index],
+                               .uncommitted = s->common.uncommitted,
+                               .timeout_ms = s->cli->timeout_ms};
 
-    p->start = end - begin > s->last ? end - s->last : begin;
-    return rc;
+    int rc = cli_list_offset(s->cli, p->source, p->index, STI_START_BEGINNING, &range.begin, err);
+    if (rc == STI_OK && !s->common.until_end) {
+        rc = cli_list_offset(s->cli, p->source, p->index, STI_START_END, &range.end, err);
+    }
+    return rc == STI_OK ? tail_find(s->cli->client, &range, s->last, &p->start, err) : rc;
 }
 
 /* Resolve the starting position to an offset, so that a partition without records to read is

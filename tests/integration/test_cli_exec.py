@@ -128,8 +128,11 @@ class Batches(ExecCase):
         self.consume("cat >> out", *options)
         self.assertEqual(self.numbers(), [0, 2])
 
-        # Without --exec, it is left out with a warning.
-        result = self.cli(self.server, "consume", "t", "--group", "h", "--from", "beginning", "-e", *options)
+        result = self.cli(self.server, "consume", "t", "--group", "h", "--from", "beginning", "-e", *options, status=1)
+        self.assertEqual((result.out, self.committed("h")), ("0\n", [1, 0]))
+
+        # Without a group, it is left out with a warning.
+        result = self.cli(self.server, "consume", "t", "-e", *options)
         self.assertEqual(result.out.split(), ["0", "2"])
         self.assertIn("warning: --filter cannot read the value at offset 1 of t-0", result.err)
 
