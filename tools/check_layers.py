@@ -159,6 +159,7 @@ LIBRARIES = [
     (re.compile(r"^grpc/"), ("plugins/*", "client", "bench", "tests")),  # bench: a bare server, as a limit
     (re.compile(r"^microhttpd\.h"), ("lib", "plugins/*", "programs/mirror", "bench")),
     (re.compile(r"^cjose/"), ("plugins/*",)),
+    (re.compile(r"^csv\.h"), ("programs/cli",)),
     (re.compile(r"^curl/"), ("lib", "plugins/*", "bench")),
     (re.compile(r"^librdkafka/"), ("plugins/*", "programs/mirror", "bench", "tests")),
     (re.compile(r"^expat\.h"), ("plugins/*", "bench")),
