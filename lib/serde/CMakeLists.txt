@@ -5,6 +5,7 @@ streamit_library(serde expression_parse.c expression_match.c filter.c id.c insta
 streamit_library(serde_codecs calendar.c decimal.c decoding.c encoding.c schema.c LINK lib_serde)
 add_subdirectory(avro)
 add_subdirectory(protobuf)
+target_sources(lib_serde_codecs PRIVATE fields_json.c avro/fields.c protobuf/fields.c)
 
 streamit_unit_test(test_expression tests/test_expression.c LINK lib_serde)
 target_compile_definitions(test_expression PRIVATE EXAMPLES="${PROJECT_SOURCE_DIR}/tests/lib/filter_examples.txt")

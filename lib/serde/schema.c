@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "decoding.h"
+#include "fields.h"
 #include "lib/base/xalloc.h"
 #include "protobuf/protobuf.h"
 #include "serde.h"
@@ -11,6 +12,7 @@ struct parsed_schema {
     struct serde_schema base;
     struct writer_schema *avro;
     struct proto_schema *protobuf;
+    json_t *json_text;  /* of a JSON Schema */
     char json_type[16]; /* the `type` at the top of a JSON Schema, if that is one word */
 };
 
@@ -23,6 +25,7 @@ static void schema_free(struct serde_schema *schema)
 {
     writer_schema_free(parsed_of(schema)->avro);
     proto_schema_free(parsed_of(schema)->protobuf);
+    json_decref(parsed_of(schema)->json_text);
     free(schema);
 }
 
@@ -120,12 +123,27 @@ static int json_encode(const struct serde_schema *schema, const char *message,
 
 /* ---- all formats ----------------------------------------------------------------------------- */
 
+static void schema_fields(const struct serde_schema *schema, struct serde_field *fields,
+                          size_t count)
+{
+    const struct parsed_schema *parsed = parsed_of(schema);
+
+    if (parsed->avro != NULL) {
+        fields_of_avro(parsed->avro, fields, count);
+    } else if (parsed->protobuf != NULL) {
+        fields_of_protobuf(parsed->protobuf, fields, count);
+    } else {
+        fields_of_json_schema(parsed->json_text, fields, count);
+    }
+}
+
 int serde_schema_new(const char *type, const json_t *texts, struct serde_schema **out,
                      struct sti_err *err)
 {
-    static const struct serde_codec avro = {avro_decode, avro_encode, schema_free};
-    static const struct serde_codec protobuf = {protobuf_decode, protobuf_encode, schema_free};
-    static const struct serde_codec json = {json_decode, json_encode, schema_free};
+    static const struct serde_codec avro = {avro_decode, avro_encode, schema_free, schema_fields};
+    static const struct serde_codec protobuf = {protobuf_decode, protobuf_encode, schema_free,
+                                                schema_fields};
+    static const struct serde_codec json = {json_decode, json_encode, schema_free, schema_fields};
 
     *out = NULL;
     size_t count = json_array_size(texts), bytes = 0;
@@ -142,6 +160,8 @@ int serde_schema_new(const char *type, const json_t *texts, struct serde_schema 
     if (strcmp(type, "JSON") == 0) {
         schema->codec = &json;
         schema->type = "JSON";
+        parsed->json_text = json_copy(json_array_get(texts, count - 1));
+        bytes = json_string_length(parsed->json_text);
         json_type_read(parsed, json_array_get(texts, count - 1));
     } else if (strcmp(type, "AVRO") != 0 && strcmp(type, "PROTOBUF") != 0) {
         rc = sti_err_set(err, STI_E_INVALID_ARGUMENT, "unknown schema type %.40s", type);

@@ -51,6 +51,7 @@ bool serde_guid_parse(const char *text, size_t len, struct sti_schema_id *out);
 /* ---- schema.c, in the target lib_serde_codecs ---- */
 
 struct serde_schema;
+struct serde_field; /* fields.h */
 
 /* What a format does. So a program can use schemas that a module has made. Private. */
 struct serde_codec {
@@ -59,6 +60,7 @@ struct serde_codec {
     int (*encode)(const struct serde_schema *schema, const char *message, const struct jnode *value,
                   struct buffer *out, struct sti_err *err);
     void (*free)(struct serde_schema *schema);
+    void (*fields)(const struct serde_schema *schema, struct serde_field *fields, size_t count);
 };
 
 /* A parsed schema, which never changes. Callers may read the last four members. */
