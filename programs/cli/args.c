@@ -176,6 +176,21 @@ bool cli_unescape(const struct cli *cli, const char *name, char *text, size_t *l
     return true;
 }
 
+bool cli_csv_separator(const struct cli *cli, char *text, char *out)
+{
+    size_t len;
+    if (!cli_unescape(cli, "csv-separator", text, &len)) {
+        return false;
+    }
+
+    *out = text[0];
+    if (len != 1 || !isascii(*out) || isalnum(*out) || strchr("\"\r\n", *out) != NULL) {
+        (void)cli_usage(cli, "--csv-separator: expected one character, such as ';' or '\\t'");
+        return false;
+    }
+    return true;
+}
+
 const char *const cli_acks_words[] = {"quorum", "leader", "none", NULL};
 const char *const cli_codec_words[] = {"none", "gzip", "snappy", "lz4", "zstd", NULL};
 

@@ -194,6 +194,8 @@ int cli_word(const struct cli *cli, const char *name, const char *text, const ch
 int cli_acks(const struct cli *cli, const char *text);
 /* Replace \t, \n, \r, \0, \xHH and \\ in place, or print a usage error and return false. */
 bool cli_unescape(const struct cli *cli, const char *name, char *text, size_t *len);
+/* Parse --csv-separator, which may be an escape, in place. Fails like cli_unescape. */
+bool cli_csv_separator(const struct cli *cli, char *text, char *out);
 /* The values of --acks and --compression, indexed by enum sti_producer_acks and enum sti_codec. */
 extern const char *const cli_acks_words[], *const cli_codec_words[];
 /* Print a usage error and a pointer to the help. Returns CLI_USAGE. */
@@ -455,8 +457,15 @@ void cli_buffer_add(struct buffer *buffer, const void *data, size_t len);
 /* Add a record's key, value and headers to an object. Bytes that are not UTF-8 go to NAME_base64.
  */
 void cli_json_record(json_t *object, const struct sti_record *record);
-/* Append the record of a reader, and the delimiter. It is escaped for a terminal. */
-void cli_format_record(const struct cli_format *format, struct buffer *out, const char *topic,
-                       int32_t partition, struct serde_reader *reader);
+/* Make sure that only the end of a record has the delimiter, for a program that splits them there.
+ * JSON of several lines is then written as one. */
+void cli_format_keep_apart(struct cli_format *format);
+/* Append the record of a reader, and the delimiter. It is escaped for a terminal.
+ * @return STI_OK; STI_E_PRECONDITION, with nothing appended: see cli_format_keep_apart */
+int cli_format_record(const struct cli_format *format, struct buffer *out, const char *topic,
+                      int32_t partition, struct serde_reader *reader, struct sti_err *err);
+/* Append a text in the same way. */
+void cli_format_line(const struct cli_format *format, struct buffer *out,
+                     const struct buffer *line);
 
 #endif /* STREAMIT_CLI_H */

@@ -18,6 +18,9 @@ enum {
     OPT_UNTIL,
     OPT_FILTER,
     OPT_FORMAT,
+    OPT_COLUMNS,
+    OPT_CSV_SEPARATOR,
+    OPT_CSV_VERBATIM,
     OPT_DELIMITER,
     OPT_QUIET,
     OPT_GROUP,
@@ -35,7 +38,8 @@ enum {
 };
 
 struct texts {
-    const char *format, *delimiter;
+    const char *format, *delimiter, *columns;
+    char csv_separator; /* 0: not given */
 };
 
 static bool take_decode_as(const struct cli *cli, const char *name, const char *value,
@@ -77,7 +81,7 @@ static bool take_exec_option(const struct cli *cli, struct exec_options *exec, i
     return true;
 }
 
-static bool take_option(struct consume *c, struct texts *texts, int option, const char *value)
+static bool take_option(struct consume *c, struct texts *texts, int option, char *value)
 {
     static const char *const isolations[] = {"committed", "uncommitted", NULL};
     int isolation;
@@ -128,6 +132,14 @@ static bool take_option(struct consume *c, struct texts *texts, int option, cons
         return take_exec_option(c->cli, &c->exec, option, value);
     case OPT_FORMAT:
         texts->format = value;
+        return true;
+    case OPT_COLUMNS:
+        texts->columns = value;
+        return true;
+    case OPT_CSV_SEPARATOR:
+        return cli_csv_separator(c->cli, value, &texts->csv_separator);
+    case OPT_CSV_VERBATIM:
+        c->is_verbatim = true;
         return true;
     case OPT_DELIMITER:
         texts->delimiter = value;
@@ -244,10 +256,41 @@ static const char *default_format(const struct consume *c)
     return is_ambiguous ? "%t\t%v" : "value";
 }
 
+/* Set c->format, and for CSV c->csv. Returns false after printing a usage error. */
+static bool format_set(struct consume *c, const struct texts *texts)
+{
+    const char *text = texts->format != NULL ? texts->format : default_format(c);
+    bool is_csv = strcmp(text, "csv") == 0;
+
+    if (is_csv && texts->columns == NULL) {
+        (void)cli_usage(c->cli, "--format csv needs --columns, such as key,total,customer.city");
+        return false;
+    }
+    if (!is_csv && (texts->columns != NULL || texts->csv_separator != '\0' || c->is_verbatim)) {
+        (void)cli_usage(c->cli, "--columns, --csv-separator and --csv-verbatim need --format csv");
+        return false;
+    }
+
+    c->format =
+        cli_format_parse(c->cli, is_csv ? "value" : text, texts->delimiter, prints_to_terminal(c));
+    if (c->format == NULL) {
+        return false;
+    }
+    if (c->exec.command != NULL && c->exec.batch_records > 1) {
+        cli_format_keep_apart(c->format);
+    }
+
+    if (is_csv) {
+        char separator = texts->csv_separator != '\0' ? texts->csv_separator : ',';
+        c->csv = csv_output_new(c->cli, texts->columns, separator, c->is_verbatim);
+    }
+    return !is_csv || c->csv != NULL;
+}
+
 static int run(struct cli *cli, int argc, char **argv)
 {
     struct consume *c = xcalloc(1, sizeof *c);
-    struct texts texts = {NULL, NULL};
+    struct texts texts = {0};
     int status = CLI_FAILED, option;
 
     c->cli = cli;
@@ -284,14 +327,9 @@ static int run(struct cli *cli, int argc, char **argv)
         }
 
         status = CLI_USAGE;
-        if (check(c)) {
-            const char *usual = default_format(c);
+        if (check(c) && format_set(c, &texts)) {
             time_range_set(c);
-            c->format = cli_format_parse(cli, texts.format != NULL ? texts.format : usual,
-                                         texts.delimiter, prints_to_terminal(c));
-        }
 
-        if (c->format != NULL) {
             bool needs_schemas = c->filter != NULL || c->exec.command != NULL;
             c->decoder.is_strict = needs_schemas && c->selection.common.group != NULL;
             status = cli_decoder_open(cli, &c->decoder);
@@ -304,6 +342,7 @@ static int run(struct cli *cli, int argc, char **argv)
             status = cli_connect(cli) == CLI_OK ? consume_run(c) : CLI_FAILED;
         }
 
+        csv_output_free(c->csv);
         cli_format_free(c->format);
         cli_decoder_close(&c->decoder);
     }
@@ -353,9 +392,18 @@ static const struct cli_option consume_options[] = {
     {"parallel", "N", OPT_PARALLEL,
      "number of parallel readers, or members of the group (default 1)"},
     {"format", "F", OPT_FORMAT,
-     "value (default), json, or a pattern: %t topic, %p partition, %o offset, %k key, %v value, %h "
+     "value (default), json, csv, or a pattern: %t topic, %p partition, %o offset, %k key, %v "
+     "value, %h "
      "headers as a=1,b=2, %h{NAME} the value of one header, %d time in ISO 8601 (UTC), %T time in "
      "milliseconds since 1970, %% a percent sign"},
+    {"columns", "A,B", OPT_COLUMNS,
+     "with csv: fields of the value such as total or customer.city, key, value, key.FIELD, "
+     "header.NAME, %t, %p, %o, %d or %T"},
+    {"csv-separator", "C", OPT_CSV_SEPARATOR, "with csv: the character between cells (default ,)"},
+    {"csv-verbatim", NULL, OPT_CSV_VERBATIM,
+     "with csv: write for a program. By default, a text that a spreadsheet would run or change, "
+     "such "
+     "as =1+1 or 007, gets an apostrophe before it, and a file gets a byte order mark"},
     {"delimiter", "S", OPT_DELIMITER,
      "print S after each record instead of a newline; '' prints nothing"},
     CLI_REGISTRY_OPTIONS(
@@ -392,6 +440,8 @@ const struct cli_command cli_consume = {
     "so only --exec is safe if they fail. Its batch starts when it is full, or after about a "
     "second. Each --parallel member runs "
     "one command at a time. An interrupt waits for the running commands; a second one ends them.\n"
+    "--exec stops at a record that contains the delimiter, but writes indented JSON as one line. "
+    "CSV has a header in each batch, and none if it is appended to a file.\n"
     "With --count or --until-end, an outage of --timeout-ms is an error. Otherwise the command\n"
     "warns and keeps trying.\n"
     "A summary follows on standard error; with --json it is the last line of standard output.\n"
@@ -401,6 +451,7 @@ const struct cli_command cli_consume = {
     "  streamit consume orders --from -2h --until -1h --filter value.status=PAID\n"
     "  streamit consume orders --until-end --filter 'total > 490 or vip = true'\n"
     "  streamit consume orders --last 10 --until-end\n"
+    "  streamit consume orders --until-end --format csv --columns %d,key,value\n"
     "  streamit consume orders --group zip --until-end --exec 'gzip >> orders.gz'\n"
     "  streamit consume 'order*' --partition 0-2 --from 2026-12-18 --until-end\n",
     run, consume_options};

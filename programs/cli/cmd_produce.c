@@ -23,12 +23,18 @@
 #include "lib/base/escape.h"
 #include "lib/base/xalloc.h"
 #include "load_generator.h"
+#include "recent_schema.h"
 
 enum {
     OPT_PARTITION = CLI_OPT_OWN,
     OPT_FILE,
     OPT_KEY,
+    OPT_KEY_FIELD,
     OPT_SEPARATOR,
+    OPT_COLUMNS,
+    OPT_CSV_SEPARATOR,
+    OPT_CSV_VERBATIM,
+    OPT_DECIMAL_MARK,
     OPT_DELIMITER,
     OPT_RATE,
     OPT_SIZE,
@@ -489,7 +495,7 @@ static bool take_header(struct produce *p, const char *text)
 /* Handle an input option. Returns false after printing a usage error. */
 static bool take_input_option(struct produce *p, int option, char *value)
 {
-    static const char *const forms[] = {"lines", "json", NULL};
+    static const char *const forms[] = {"lines", "json", "csv", NULL}; /* enum input_form */
     struct input_options *in = &p->input;
     int form;
 
@@ -500,6 +506,20 @@ static bool take_input_option(struct produce *p, int option, char *value)
     case OPT_KEY:
         in->key = value;
         return true;
+    case OPT_KEY_FIELD:
+        in->key_field = value;
+        return true;
+    case OPT_COLUMNS:
+        in->csv.columns = value;
+        return true;
+    case OPT_CSV_SEPARATOR:
+        return cli_csv_separator(p->cli, value, &in->csv.separator);
+    case OPT_CSV_VERBATIM:
+        in->csv.is_verbatim = true;
+        return true;
+    case OPT_DECIMAL_MARK:
+        in->csv.decimal_mark = value[0];
+        return cli_word(p->cli, "decimal-mark", value, (const char *[]){".", ",", NULL}) >= 0;
     case OPT_KEY_SCHEMA:
         p->schemas[INPUT_KEY] = value;
         return true;
@@ -526,9 +546,7 @@ static bool take_input_option(struct produce *p, int option, char *value)
         return true;
     case OPT_FORMAT:
         form = cli_word(p->cli, "format", value, forms);
-        if (form == 1) {
-            in->form = INPUT_JSON;
-        }
+        in->form = form >= 0 ? (enum input_form)form : INPUT_LINES;
         return form >= 0;
     case OPT_HEADER:
         return take_header(p, value);
@@ -627,6 +645,25 @@ static int schema_latest(const struct produce *p, enum input_part part, const ch
     return rc == STI_OK ? module->latest(registry, subject, id, err) : rc;
 }
 
+/* Refuse text for a topic that has no subject, but records with a schema. Such a topic may have
+ * several kinds of records, and a text can fit the wrong one, so the user must choose. */
+static int recent_schema_check(struct produce *p, enum input_part part, struct sti_err *err)
+{
+    const char *name = expression_subject_names[part];
+    struct sti_schema_id id;
+    char text[STI_GUID_TEXT_SIZE];
+
+    if (!recent_schema_find(p->cli, &p->decoder, p->topic, (enum expression_subject)part, &id)) {
+        return STI_OK;
+    }
+
+    (void)sti_schema_id_format(&id, text);
+    return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                       "the topic's newest %ss have the schema %s: encode with --%s-schema %s, or "
+                       "send raw bytes with --schema-registry ''",
+                       name, text, name, id.has_guid ? "SUBJECT" : text);
+}
+
 /* Get the id of the topic's schema, or 0 if there is no such subject or no registry. */
 static int topic_schema_find(void *arg, enum input_part part, uint32_t *id, struct sti_err *err)
 {
@@ -634,7 +671,7 @@ static int topic_schema_find(void *arg, enum input_part part, uint32_t *id, stru
 
     if (rc == STI_E_NOT_FOUND || rc == STI_E_UNSUPPORTED) {
         *id = 0;
-        return STI_OK;
+        return rc == STI_E_NOT_FOUND ? recent_schema_check(arg, part, err) : STI_OK;
     }
     return rc == STI_OK
                ? rc
@@ -698,17 +735,58 @@ static int schemas_open(struct produce *p)
     return status == CLI_OK ? schema_find(p, INPUT_VALUE) : status;
 }
 
+/* Like conflict_of, for CSV and --key-field. */
+static const char *field_conflict_of(const struct produce *p)
+{
+    const struct input_options *in = &p->input;
+    const struct csv_options *csv = &in->csv;
+
+    if (in->key_field != NULL && (in->key != NULL || in->separator != NULL)) {
+        return "--key-field cannot be used with --key or --key-separator";
+    }
+    if (in->key_field != NULL && in->form == INPUT_JSON) {
+        return "--format json is for the output of `consume`, which has its keys: leave it out to "
+               "use --key-field with JSON lines";
+    }
+
+    if (in->form == INPUT_CSV) {
+        if (p->whole_file || in->separator != NULL) {
+            return "--format csv cannot be used with --whole-file or --key-separator; --key-field "
+                   "names the column of the key";
+        }
+        bool ends_with_cr = in->delimiter_len == 1 && in->delimiter[0] == '\r';
+        return in->delimiter == NULL || ends_with_cr
+                   ? NULL
+                   : "--csv-separator separates cells. With --format csv, --delimiter can only be "
+                     "'\\r', for rows that end with CR alone";
+    }
+
+    if (in->key_field != NULL && in->null_value != NULL) {
+        return "--null-value cannot be used with --key-field: a null value has no fields";
+    }
+    bool has_csv_option = csv->columns != NULL || csv->separator != '\0' ||
+                          csv->decimal_mark != '\0' || csv->is_verbatim;
+    return has_csv_option
+               ? "--columns, --csv-separator, --csv-verbatim and --decimal-mark need --format csv"
+               : NULL;
+}
+
 /* Return the message for options that contradict each other, or NULL. */
 static const char *conflict_of(const struct produce *p)
 {
     const struct input_options *in = &p->input;
     bool json = in->form == INPUT_JSON;
     bool text = in->separator != NULL || in->null_value != NULL;
-    bool reads_input = in->path != NULL || text || json || p->whole_file || in->delimiter != NULL;
+    bool reads_input = in->path != NULL || text || in->form != INPUT_LINES || p->whole_file ||
+                       in->delimiter != NULL || in->key_field != NULL;
+    const char *conflict = field_conflict_of(p);
 
+    if (conflict != NULL) {
+        return conflict;
+    }
     if (p->size >= 0 && reads_input) {
         return "--size generates records: it cannot be used with --file, --format, --whole-file, "
-               "--delimiter, --key-separator or --null-value";
+               "--delimiter, --key-separator, --key-field or --null-value";
     }
     if (p->whole_file && in->delimiter != NULL) {
         return "--whole-file cannot be used with --delimiter";
@@ -792,15 +870,28 @@ static const struct cli_option produce_options[] = {
      "records end at S, such as \\n or \\0, and no byte is changed (default: lines of text)"},
     {"whole-file", NULL, OPT_WHOLE_FILE, "the file is one record, newlines included"},
     {"format", "F", OPT_FORMAT,
-     "lines, or json: objects as `consume --format json` prints them (default lines)"},
+     "lines (default), also for JSON lines; csv: each row becomes a JSON object; json: objects as "
+     "`consume --format json` prints them"},
+    {"columns", "A,B", OPT_COLUMNS,
+     "with csv: the names of the columns, if the file has no header"},
+    {"csv-separator", "C", OPT_CSV_SEPARATOR,
+     "with csv: the character between cells (default: the comma, semicolon, \\t or | of the "
+     "header)"},
+    {"decimal-mark", "C", OPT_DECIMAL_MARK,
+     "with csv: . or , in the columns that are numbers in the schema (default .)"},
+    {"csv-verbatim", NULL, OPT_CSV_VERBATIM,
+     "with csv: keep the apostrophe that marks a cell such as '007 or '=1 as text"},
     {"keep-partitions", NULL, OPT_KEEP_PARTITIONS,
      "with json: send each record to the partition that it had"},
     {"key", "K", OPT_KEY, "the key of every record (default: no key)"},
+    {"key-field", "NAME", OPT_KEY_FIELD,
+     "the key is this column, or this field of a JSON line, such as id or customer.id"},
     {"key-separator", "S", OPT_SEPARATOR,
      "a line is KEY S VALUE; the key ends at the first S, such as : or \\t; a line without S is an "
      "error"},
     {"null-value", "TEXT", OPT_NULL_VALUE,
-     "a value that is TEXT becomes null, which deletes the key in a compacted topic"},
+     "a value that is TEXT becomes null, which deletes the key in a compacted topic; with csv, "
+     "such a cell does"},
     {"header", "NAME=VALUE", OPT_HEADER, "add a header to each record; can be repeated"},
     {"value-schema", "S", OPT_VALUE_SCHEMA,
      "encode JSON values as Avro, Protobuf or JSON Schema. S is a schema id, a subject, or latest "
@@ -837,8 +928,15 @@ const struct cli_command cli_produce = {
     "A line ends with LF or CR LF, and a byte order mark is removed. --delimiter and --whole-file\n"
     "change no byte. An empty line is an empty value; with --key-separator, --format json or a\n"
     "schema it is skipped.\n"
+    "Compressed files, Avro containers, indented JSON, and CSV with a line break in a cell are not "
+    "read as lines: the error names the command that loads them.\n"
+    "A cell of CSV is a string, unless the schema gives its column another type. With a schema, an "
+    "empty cell is null if that is allowed, else an empty string or the field's default. Empty "
+    "rows "
+    "are skipped.\n"
     "If the registry has the subject TOPIC-value or TOPIC-key, that part must be JSON, and is\n"
-    "encoded with it. The command fails if it cannot ask the registry.\n"
+    "encoded with it. The command fails if it cannot ask the registry. It also fails if there is "
+    "no such subject, but the topic's newest records have a schema.\n"
     "Protobuf uses the first message of the schema. With --format json, \"value_message\" and "
     "\"key_message\" name another one, as `consume` does. JSON is not validated against a JSON "
     "Schema.\n"
@@ -846,5 +944,6 @@ const struct cli_command cli_produce = {
     "none is acknowledged.\n"
     "A summary follows on standard error; with --json it is the last line of standard output.\n\n"
     "Example:\n"
-    "  streamit produce orders --file orders.txt --key-separator : --compression zstd\n",
+    "  streamit produce orders --file orders.txt --key-separator : --compression zstd\n"
+    "  streamit produce orders --file orders.csv --format csv --key-field id\n",
     run, produce_options};

@@ -219,8 +219,8 @@ static const struct rule {
     {"", "compression", NULL, "none|gzip|snappy|lz4|zstd"},
     {"consume", "exec", offer_files, NULL},
     {"consume", "filter", NULL, "key=|key.|value=|value.|header."},
-    {"consume", "format", NULL, "value|json"},
-    {"produce", "format", NULL, "lines|json"},
+    {"consume", "format", NULL, "value|json|csv"},
+    {"produce", "format", NULL, "lines|csv|json"},
     {"", "interface", NULL,
      "storage|transport|metrics|metadata|replication|assignment|auth|identity|protocol|peer|"
      "http|objects|validator"},

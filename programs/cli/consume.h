@@ -9,6 +9,7 @@
 #include <pthread.h>
 
 #include "cli.h"
+#include "csv_output.h"
 #include "decoder.h"
 #include "filter.h"
 #include "lib/base/buffer.h"
@@ -36,6 +37,8 @@ struct consume {
     struct exec_options exec;
     struct cli_filter *filter;
     struct cli_format *format;
+    struct csv_output *csv; /* NULL, or it makes the lines of `format` */
+    bool is_verbatim;       /* CSV gets nothing that only a spreadsheet needs */
     struct cli_decoder decoder;
     struct pipe_writer pipe; /* standard output */
     pthread_mutex_t mu;      /* protects standard output and the fields below */
@@ -78,6 +81,7 @@ struct reader {
     pthread_t thread;
     struct sti_consumer *consumer;
     struct serde_reader shown; /* the record that is being filtered or printed */
+    struct csv_line csv_line;
     struct buffer out;
     int64_t written_end; /* where its last write ends in consume.pipe */
     struct batch batch;
@@ -111,6 +115,8 @@ int consume_run(struct consume *c);
 
 /* Write what a reader has formatted. A batch for --exec waits for the next commit instead. */
 void reader_output(struct reader *r);
+/* Write what comes before all records on standard output. */
+void reader_output_begin(struct reader *r);
 /* Deliver the records of a poll, as far as the options select them. */
 void reader_handle(struct reader *r, const struct sti_records *records);
 

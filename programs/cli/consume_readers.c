@@ -209,6 +209,7 @@ int consume_run(struct consume *c)
     cli_enable_graceful_stop();
     if (rc == STI_OK) {
         print_hint(c);
+        reader_output_begin(&readers[0]);
     }
 
     c->first_us = cli_now_us();
@@ -245,12 +246,14 @@ int consume_run(struct consume *c)
         free(readers[i].assignments);
         free(readers[i].out.data);
         free(readers[i].batch.ends);
+        csv_line_fini(&readers[i].csv_line);
         serde_reader_fini(&readers[i].shown);
     }
 
     free(readers);
     cli_progress_stop(progress);
     cli_filter_review(c->filter);
+    csv_output_review(c->csv);
     consume_warn_of_new_topics(c);
     if (c->pipe_closed && c->selection.common.group != NULL) {
         cli_line(stderr,

@@ -5,8 +5,10 @@
  * --exec, the buffer is a batch, which consume_group.c gives to the command.
  */
 #include <errno.h>
+#include <fcntl.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include "consume.h"
@@ -42,6 +44,35 @@ void reader_output(struct reader *r)
     cli_progress_resume(c->below, r->out.data[r->out.len - 1] == '\n');
     pthread_mutex_unlock(&c->mu);
     r->out.len = 0;
+}
+
+static void header_add(struct reader *r)
+{
+    csv_output_header(r->all->csv, &r->csv_line);
+    cli_format_line(r->all->format, &r->out, &r->csv_line.text);
+}
+
+void reader_output_begin(struct reader *r)
+{
+    const struct consume *c = r->all;
+    struct stat st;
+
+    if (c->csv == NULL || c->quiet || c->exec.command != NULL) {
+        return;
+    }
+
+    bool is_file = fstat(STDOUT_FILENO, &st) == 0 && S_ISREG(st.st_mode);
+    if (is_file && st.st_size > 0 && (fcntl(STDOUT_FILENO, F_GETFL) & O_APPEND) != 0) {
+        return; /* an earlier run has written the header */
+    }
+
+    /* Excel reads a file as UTF-8 only if it has a byte order mark. Programs behind a pipe would
+     * take that for a part of the first name. */
+    if (is_file && st.st_size == 0 && !c->is_verbatim) {
+        cli_buffer_add(&r->out, "\xef\xbb\xbf", 3);
+    }
+    header_add(r);
+    reader_output(r);
 }
 
 /* Reserve up to `count` records within --count, and return their number. */
@@ -95,13 +126,14 @@ static uint64_t tally(struct consume *c, const struct sti_record *records, size_
     return bytes;
 }
 
-/* End the command at a record whose schema could not be fetched. */
+/* End the command at a record that cannot be delivered. */
 static void fail_at(struct consume *c, const struct sti_records *records, size_t index,
-                    const struct sti_err *outage)
+                    const struct sti_err *cause)
 {
-    struct sti_err err = *outage;
+    struct sti_err err = *cause;
 
-    (void)sti_err_wrap(&err, err.code, "the group stays at offset %lld of %s-%d",
+    (void)sti_err_wrap(&err, err.code, "%s at offset %lld of %s-%d",
+                       c->selection.common.group != NULL ? "the group stays" : "stopped",
                        (long long)records->records[index].offset, records->topic,
                        records->partition);
     consume_fail(c, err.code, &err);
@@ -121,12 +153,36 @@ static void fail_unread(struct consume *c, const struct sti_records *records, si
     fail_at(c, records, index, &err);
 }
 
-static void format_record(struct reader *r, const struct sti_records *records, size_t index)
+/* Append a record to the reader's buffer. Returns false if the command ends at it. */
+static bool format_record(struct reader *r, const struct sti_records *records, size_t index)
 {
-    if (r->all->filter == NULL) { /* otherwise it is decoded already */
+    struct consume *c = r->all;
+    struct sti_err err;
+    int rc;
+
+    if (c->filter == NULL) { /* otherwise it is decoded already */
         serde_reader_start(&r->shown, &records->records[index]);
     }
-    cli_format_record(r->all->format, &r->out, records->topic, records->partition, &r->shown);
+
+    if (c->csv == NULL) {
+        rc = cli_format_record(c->format, &r->out, records->topic, records->partition, &r->shown,
+                               &err);
+    } else {
+        rc = csv_output_row(c->csv, &r->csv_line, records->topic, records->partition, &r->shown,
+                            &err);
+    }
+
+    /* A command would take the raw bytes, and the group would commit them. */
+    const struct sti_err *outage = c->exec.command != NULL ? serde_reader_outage(&r->shown) : NULL;
+    if (outage != NULL || rc != STI_OK) {
+        fail_at(c, records, index, outage != NULL ? outage : &err);
+        return false;
+    }
+
+    if (c->csv != NULL) {
+        cli_format_line(c->format, &r->out, &r->csv_line.text);
+    }
+    return true;
 }
 
 static struct sti_assigned place_of(const struct sti_records *records, int64_t offset)
@@ -149,15 +205,13 @@ static bool batch_add(struct reader *r, const struct sti_records *records, size_
         return false;
     }
 
-    /* The command would take the raw bytes, and the group would commit them. */
-    format_record(r, records, index);
-    const struct sti_err *outage = serde_reader_outage(&r->shown);
-    if (outage != NULL) {
-        fail_at(c, records, index, outage);
+    if (c->csv != NULL && batch->records == 0) {
+        header_add(r); /* each batch is a file */
     }
 
+    bool is_formatted = format_record(r, records, index);
     batch->is_full = batch->records > 0 && r->out.len > (size_t)c->exec.batch_bytes;
-    if (outage != NULL || batch->is_full || take(c, 1) == 0) {
+    if (!is_formatted || batch->is_full || take(c, 1) == 0) {
         r->out.len = len_before;
         return false;
     }
@@ -200,7 +254,7 @@ static size_t emit_to_batch(struct reader *r, const struct sti_records *records,
     return added;
 }
 
-/* Print and count up to `count` records from index `first` on. Returns how many --count allowed. */
+/* Print and count up to `count` records from index `first` on. Returns how many it has printed. */
 static size_t emit(struct reader *r, const struct sti_records *records, size_t first, size_t count)
 {
     struct consume *c = r->all;
@@ -215,7 +269,10 @@ static size_t emit(struct reader *r, const struct sti_records *records, size_t f
     }
 
     for (size_t i = first; !c->quiet && i < first + count; i++) {
-        format_record(r, records, i);
+        if (!format_record(r, records, i)) {
+            count = i - first;
+            break;
+        }
 
         /* Decoded records can be far larger than their batch. */
         if (r->out.len >= FLUSH_BYTES) {

@@ -7,6 +7,7 @@
 #include "lib/base/buffer.h"
 #include "lib/base/escape.h"
 #include "lib/base/xalloc.h"
+#include "lib/serde/json_out.h"
 #include "lib/serde/json_text.h"
 #include "lib/serde/serde.h"
 
@@ -17,6 +18,7 @@ struct cli_format {
     char *pattern, *delimiter; /* escapes already replaced */
     size_t pattern_len, delimiter_len;
     bool terminal; /* records are escaped */
+    bool keeps_apart;
 };
 
 void cli_buffer_add(struct buffer *buffer, const void *data, size_t len)
@@ -55,7 +57,8 @@ static bool pattern_check(const struct cli *cli, const char *pattern, size_t len
 {
     const char *end = pattern + len, *p = memchr(pattern, '%', len);
     if (p == NULL) {
-        (void)cli_usage(cli, "--format: expected value, json or a pattern with %%v, found \"%s\"",
+        (void)cli_usage(cli,
+                        "--format: expected value, json, csv or a pattern with %%v, found \"%s\"",
                         pattern);
         return false;
     }
@@ -124,6 +127,16 @@ void cli_format_free(struct cli_format *format)
     }
 }
 
+void cli_format_keep_apart(struct cli_format *format)
+{
+    /* A pattern that has the delimiter itself marks its records in another way. */
+    bool has_own =
+        format->kind == FORMAT_PATTERN && memmem(format->pattern, format->pattern_len,
+                                                 format->delimiter, format->delimiter_len) != NULL;
+
+    format->keeps_apart = format->kind != FORMAT_JSON && format->delimiter_len > 0 && !has_own;
+}
+
 void cli_json_record(json_t *object, const struct sti_record *record)
 {
     struct serde_reader reader = {0};
@@ -172,6 +185,23 @@ static void data_add(const struct cli_format *format, struct buffer *out, const 
     }
 }
 
+/* Append indented JSON as one line. @return false, with nothing appended, for any other bytes */
+static bool compact_add(const struct cli_format *format, struct buffer *out, const uint8_t *data,
+                        size_t len)
+{
+    if (len == 0 || memmem(data, len, format->delimiter, format->delimiter_len) == NULL) {
+        return false;
+    }
+
+    struct jtree tree = {0};
+    bool is_json = jtree_parse(&tree, data, len, JTREE_LENIENT) != NULL;
+    if (is_json) {
+        json_put_compact(out, (const char *)data, len);
+    }
+    jtree_fini(&tree);
+    return is_json;
+}
+
 /* Append a key or value. A terminal gets "Chloé" for "Chlo\u00e9"; programs get the same bytes. */
 static void shown_add(const struct cli_format *format, struct buffer *out, const uint8_t *data,
                       size_t len)
@@ -181,7 +211,7 @@ static void shown_add(const struct cli_format *format, struct buffer *out, const
     if (format->terminal && json_text_unescape(data, len, &shown)) {
         data_add(format, out, shown.data, shown.len);
         free(shown.data);
-    } else {
+    } else if (!format->keeps_apart || !compact_add(format, out, data, len)) {
         data_add(format, out, data, len);
     }
 }
@@ -341,9 +371,11 @@ static void record_pattern(const struct cli_format *format, struct buffer *out, 
     }
 }
 
-void cli_format_record(const struct cli_format *format, struct buffer *out, const char *topic,
-                       int32_t partition, struct serde_reader *reader)
+int cli_format_record(const struct cli_format *format, struct buffer *out, const char *topic,
+                      int32_t partition, struct serde_reader *reader, struct sti_err *err)
 {
+    size_t start = out->len;
+
     if (format->kind == FORMAT_VALUE) {
         part_add(format, out, topic, partition, reader, SUBJECT_VALUE);
     } else if (format->kind == FORMAT_JSON) {
@@ -351,5 +383,23 @@ void cli_format_record(const struct cli_format *format, struct buffer *out, cons
     } else {
         record_pattern(format, out, topic, partition, reader);
     }
+
+    if (format->keeps_apart && out->len > start &&
+        memmem(out->data + start, out->len - start, format->delimiter, format->delimiter_len) !=
+            NULL) {
+        out->len = start;
+        return sti_err_set(err, STI_E_PRECONDITION,
+                           "the record contains %s, so the command would take it for several: use "
+                           "--format json, --batch-records 1 or another --delimiter",
+                           format->delimiter[0] == '\n' ? "a newline" : "the delimiter");
+    }
+
+    cli_buffer_add(out, format->delimiter, format->delimiter_len);
+    return STI_OK;
+}
+
+void cli_format_line(const struct cli_format *format, struct buffer *out, const struct buffer *line)
+{
+    data_add(format, out, line->data, line->len);
     cli_buffer_add(out, format->delimiter, format->delimiter_len);
 }

@@ -1,10 +1,11 @@
-/* input.c -- parses lines of text or JSON into records. */
+/* input.c -- parses lines of text, JSON or CSV into records. */
 #include "input.h"
 
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 
+#include "field_path.h"
 #include "lib/base/xalloc.h"
 #include "streamit/base64.h"
 #include "streamit/record_batch.h"
@@ -30,6 +31,15 @@ int input_open(struct input *in, const struct input_options *options, size_t rec
     in->lines.whole = options->form == INPUT_WHOLE;
     in->lines.delimiter = options->delimiter;
     in->lines.delimiter_len = options->delimiter_len;
+    if (!in->lines.whole && options->delimiter_len == 0) {
+        in->not_lines.refuses_csv = options->form == INPUT_LINES;
+        in->lines.inspect = not_lines_inspect;
+        in->lines.inspect_arg = &in->not_lines;
+    }
+
+    in->csv = (struct csv_input){.options = options->csv,
+                                 .key_field = options->key_field,
+                                 .null_value = options->null_value};
     return rc;
 }
 
@@ -51,7 +61,10 @@ void input_close(struct input *in)
         free(in->id_headers[i].data);
         serde_schema_unref(in->schemas[i]);
     }
+    free(in->key.data);
     jtree_fini(&in->tree);
+    csv_input_fini(&in->csv);
+    not_lines_fini(&in->not_lines);
     lines_close(&in->lines);
 }
 
@@ -172,13 +185,59 @@ static int text_part(struct input *in, enum input_part part, const void **data, 
         return STI_E_WOULD_BLOCK;
     }
 
-    bool is_cut = is_line && *len == 1 && strchr("{[", *(const char *)*data) != NULL;
     rc = text_encode(in, part, id, data, len, err);
-    if (rc == STI_E_INVALID_ARGUMENT && is_cut) {
-        return sti_err_set(err, rc,
-                           "the value is not JSON: a value of several lines needs --whole-file");
-    }
     return schema_explain(in, part, rc, err);
+}
+
+/* Encode the key and the value of a line or row, as far as they have a schema. */
+static int text_parts(struct input *in, struct sti_producer_record *record, struct sti_err *err)
+{
+    const struct input_options *o = in->options;
+    if (in->is_plain) {
+        return STI_OK;
+    }
+
+    int rc = text_part(in, INPUT_KEY, &record->key, &record->key_len, err);
+    if (rc == STI_OK) {
+        rc = text_part(in, INPUT_VALUE, &record->value, &record->value_len, err);
+    }
+
+    bool has_keys = o->key != NULL || o->separator_len > 0 || o->key_field != NULL;
+    in->is_plain = lacks_schema(in, INPUT_VALUE) && (!has_keys || lacks_schema(in, INPUT_KEY));
+    return rc;
+}
+
+/* Take the key from a field of the value. A string loses its quotes, and anything else stays JSON. */
+static int key_of_field(struct input *in, struct sti_producer_record *record, struct sti_err *err)
+{
+    const char *text = record->value, *path = in->options->key_field;
+    size_t len = record->value_len;
+
+    const char *refusal = sti_text_start(&text, &len);
+    const struct jnode *json =
+        refusal == NULL ? jtree_parse(&in->tree, text, len, JTREE_LENIENT) : NULL;
+    if (json == NULL) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "--key-field needs JSON, or --format csv: %s",
+                           refusal != NULL ? refusal : in->tree.error);
+    }
+
+    const struct jnode *field = field_path_find(json, path);
+    if (field == NULL || field->kind == JNODE_NULL) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "--key-field: \"%.60s\" is %s", path,
+                           field == NULL ? "missing" : "null");
+    }
+
+    in->key.len = 0;
+    if (field->kind == JNODE_STRING) {
+        buffer_put(&in->key, field->text, field->len);
+    } else {
+        jnode_put(&in->key, field);
+    }
+
+    record->key = in->key.len > 0 ? (const void *)in->key.data : "";
+    record->key_len = in->key.len;
+    return in->key.failed ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory") : STI_OK;
 }
 
 /* Parse a line of text. Returns STI_E_WOULD_BLOCK if it has no record; see input_next. */
@@ -187,10 +246,14 @@ static int text_record(struct input *in, const uint8_t *line, size_t len,
 {
     const struct input_options *o = in->options;
 
-    record->key = o->key;
-    record->key_len = o->key != NULL ? strlen(o->key) : 0;
     record->value = line;
     record->value_len = len;
+    if (o->key_field != NULL) {
+        bool is_skipped = o->form == INPUT_LINES && is_blank(line, len);
+        int rc = is_skipped ? STI_E_WOULD_BLOCK : key_of_field(in, record, err);
+        return rc == STI_OK ? text_parts(in, record, err) : rc;
+    }
+
     in->empty_lines = len == 0 && o->form == INPUT_LINES ? in->empty_lines + 1 : 0;
 
     if (o->separator_len > 0) {
@@ -215,18 +278,42 @@ static int text_record(struct input *in, const uint8_t *line, size_t len,
         record->value_len = 0;
     }
 
-    if (in->is_plain) {
-        return STI_OK;
+    return text_parts(in, record, err);
+}
+
+/* ---- CSV ----------------------------------------------------------------------------------- */
+
+/* Parse a line of CSV. Returns STI_E_WOULD_BLOCK if it ends no record; see input_next. */
+static int csv_record(struct input *in, const uint8_t *line, size_t len,
+                      struct sti_producer_record *record, struct sti_err *err)
+{
+    int rc = STI_OK;
+
+    /* The schema gives the columns their types. */
+    if (!in->has_asked[INPUT_VALUE]) {
+        struct sti_schema_id id = {0};
+        rc = schema_of(in, INPUT_VALUE, &id.number, err);
+        if (rc == STI_OK && id.number != 0) {
+            rc = schema_load(in, INPUT_VALUE, &id, err);
+            in->csv.schema = in->schemas[INPUT_VALUE];
+        }
     }
 
-    int rc = text_part(in, INPUT_KEY, &record->key, &record->key_len, err);
+    struct csv_record row;
     if (rc == STI_OK) {
-        rc = text_part(in, INPUT_VALUE, &record->value, &record->value_len, err);
+        rc = csv_input_add(&in->csv, &in->lines, (const char *)line, len, &row, err);
+    }
+    if (rc != STI_OK) {
+        return rc;
     }
 
-    bool has_keys = o->key != NULL || o->separator_len > 0;
-    in->is_plain = lacks_schema(in, INPUT_VALUE) && (!has_keys || lacks_schema(in, INPUT_KEY));
-    return rc;
+    record->value = row.json;
+    record->value_len = row.json_len;
+    if (in->options->key_field != NULL) {
+        record->key = row.key.text;
+        record->key_len = row.key.len;
+    }
+    return text_parts(in, record, err);
 }
 
 /* ---- JSON ---------------------------------------------------------------------------------- */
@@ -498,7 +585,7 @@ static int json_part(struct input *in, const struct jnode *line, enum input_part
     rc = json_encode(in, part, &value, data, len, err);
 
     /* `consume` prints JSON that has no schema as a string. */
-    if (rc == STI_E_INVALID_ARGUMENT && !has_own_id && value.json->kind == JNODE_STRING) {
+    if (rc == STI_E_INVALID_ARGUMENT && value.json->kind == JNODE_STRING) {
         struct jtree tree = {0};
         value.json = jtree_parse(&tree, value.json->text, value.json->len, JTREE_STRICT);
         if (jnode_is(value.json, JNODE_OBJECT) || jnode_is(value.json, JNODE_ARRAY)) {
@@ -584,7 +671,7 @@ static int json_record(struct input *in, const uint8_t *line, size_t len,
 
 int input_next(struct input *in, struct sti_producer_record *record, struct sti_err *err)
 {
-    bool json = in->options->form == INPUT_JSON;
+    const struct input_options *o = in->options;
     const uint8_t *line;
     size_t len;
     int rc;
@@ -592,18 +679,24 @@ int input_next(struct input *in, struct sti_producer_record *record, struct sti_
     record_free(in);
     *record = (struct sti_producer_record){.partition = STI_PARTITION_ANY,
                                            .timestamp_ms = STI_TIMESTAMP_NOW,
-                                           .headers = in->options->headers,
-                                           .header_count = in->options->header_count};
+                                           .key = o->key,
+                                           .key_len = o->key != NULL ? strlen(o->key) : 0,
+                                           .headers = o->headers,
+                                           .header_count = o->header_count};
 
     rc = lines_next(&in->lines, &line, &len, err);
+    if (rc == STI_E_END && csv_input_end(&in->csv, err) != STI_OK) {
+        return lines_wrap_error(&in->lines, err->code, err);
+    }
     if (rc != STI_OK) {
         return rc;
     }
-    if (json && is_blank(line, len)) {
-        return STI_E_WOULD_BLOCK;
-    }
 
-    rc = json ? json_record(in, line, len, record, err) : text_record(in, line, len, record, err);
+    if (o->form == INPUT_JSON) {
+        rc = is_blank(line, len) ? STI_E_WOULD_BLOCK : json_record(in, line, len, record, err);
+    } else {
+        rc = (o->form == INPUT_CSV ? csv_record : text_record)(in, line, len, record, err);
+    }
     if (rc == STI_OK && record->key_len + record->value_len > in->record_max) {
         rc = sti_err_set(err, STI_E_MESSAGE_TOO_LARGE,
                          "%zu bytes, longer than the largest message, %zu bytes",

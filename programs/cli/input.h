@@ -2,11 +2,13 @@
  *
  *     INPUT_LINES  a line is a value, or KEY SEPARATOR VALUE
  *     INPUT_JSON   a line is an object as `consume --format json` writes it
+ *     INPUT_CSV    a row is a value, as a JSON object; see csv_input.h
  *     INPUT_WHOLE  the whole file is one record, in the form of a line
  *
  * Parsing is strict. A missing separator, an unknown member or a value of the wrong type is an
  * error that names the line. Only lines that hold no record are skipped: a blank line where an empty
- * value is impossible, and the summary of `consume --json`.
+ * value is impossible, and the summary of `consume --json`. Without a delimiter, the files of
+ * not_lines.h are refused.
  *
  * A key or value never goes as text to a topic that has a schema for it. It is encoded, or it has a
  * schema id already, or it is refused.
@@ -14,11 +16,13 @@
 #ifndef STREAMIT_CLI_INPUT_H
 #define STREAMIT_CLI_INPUT_H
 
+#include "csv_input.h"
 #include "lib/serde/serde.h"
 #include "lines.h"
+#include "not_lines.h"
 #include "streamit/client.h"
 
-enum input_form { INPUT_LINES, INPUT_JSON, INPUT_WHOLE };
+enum input_form { INPUT_LINES, INPUT_JSON, INPUT_CSV, INPUT_WHOLE };
 
 enum input_part { INPUT_KEY = SUBJECT_KEY, INPUT_VALUE = SUBJECT_VALUE, INPUT_PARTS };
 
@@ -29,11 +33,13 @@ struct input_options {
     size_t delimiter_len;
     const char *separator; /* between key and value; separator_len 0: there are no keys */
     size_t separator_len;
-    const char *null_value;            /* a value equal to this text is null; NULL: off */
+    const char *null_value;            /* a value or cell with this text is null; NULL: off */
     bool keep_partitions;              /* use the "partition" of JSON records */
     struct sti_record_header *headers; /* added to each record, after its own headers */
     size_t header_count;
-    const char *key; /* of every line of text; NULL: none */
+    const char *key;       /* of every line of text; NULL: none */
+    const char *key_field; /* the column, or the field of a line's JSON, that is the key; or NULL */
+    struct csv_options csv;
 
     /* A part with a schema id is JSON, and is encoded with it. A JSON line may have its own ids. */
     uint32_t schema_ids[INPUT_PARTS]; /* 0: none */
@@ -49,6 +55,9 @@ struct input_options {
 struct input {
     const struct input_options *options; /* borrowed */
     struct lines lines;
+    struct not_lines not_lines;
+    struct csv_input csv;
+    struct buffer key; /* from key_field */
     size_t record_max;
     struct jtree tree; /* the last record points into this, `headers` and `bytes` */
     struct sti_record_header *headers;

@@ -8,6 +8,7 @@
 #include <poll.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -62,6 +63,7 @@ static int lines_reserve(struct lines *lines, struct sti_err *err)
     if (lines->begin > 0) {
         memmove(lines->buf, lines->buf + lines->begin, lines->end - lines->begin);
         lines->end -= lines->begin;
+        lines->inspected -= MIN(lines->inspected, lines->begin);
         lines->begin = 0;
     }
 
@@ -77,6 +79,33 @@ static int lines_reserve(struct lines *lines, struct sti_err *err)
 
     lines->buf = buf;
     lines->capacity *= 2;
+    return STI_OK;
+}
+
+/* Show `inspect` the lines that the last `len` bytes have completed. */
+static int lines_inspect(struct lines *lines, size_t len, struct sti_err *err)
+{
+    const char *text = (const char *)lines->buf;
+
+    for (size_t pos = lines->end - len; lines->inspect != NULL && lines->inspected < lines->end;) {
+        const char *newline = memchr(text + pos, '\n', lines->end - pos);
+        if (newline == NULL && !lines->eof) {
+            break;
+        }
+
+        size_t end = newline != NULL ? (size_t)(newline - text) : lines->end;
+        int rc = lines->inspect(lines->inspect_arg, text + lines->inspected, end - lines->inspected,
+                                err);
+        pos = lines->inspected = end + (newline != NULL);
+        lines->inspected_number++;
+
+        if (rc == STI_E_END) {
+            lines->inspect = NULL;
+        } else if (rc != STI_OK) {
+            lines->number = lines->inspected_number;
+            return lines_wrap_error(lines, rc, err);
+        }
+    }
     return STI_OK;
 }
 
@@ -101,13 +130,20 @@ static int lines_fill(struct lines *lines, struct sti_err *err)
 
     lines->eof = n == 0;
     lines->end += (size_t)n;
-    return STI_OK;
+    return lines_inspect(lines, (size_t)n, err);
 }
 
 int lines_wrap_error(const struct lines *lines, int code, struct sti_err *err)
 {
-    return lines->whole ? sti_err_wrap(err, code, "%.150s", lines->name)
-                        : sti_err_wrap(err, code, "%.150s: line %llu", lines->name,
+    enum { NAME_MIN = 24, REST = sizeof "...: line 1000000000: " };
+
+    /* A long path must not push the advice out of the message. Its end says the most. */
+    size_t used = strlen(err->msg) + REST, len = strlen(lines->name);
+    size_t room = used + NAME_MIN < sizeof err->msg ? sizeof err->msg - used : NAME_MIN;
+    const char *dots = len > room ? "..." : "", *name = lines->name + len - MIN(len, room);
+
+    return lines->whole ? sti_err_wrap(err, code, "%s%s", dots, name)
+                        : sti_err_wrap(err, code, "%s%s: line %llu", dots, name,
                                        (unsigned long long)lines->number);
 }
 
@@ -140,6 +176,7 @@ static int line_take(struct lines *lines, size_t found, size_t end_len, const ui
     lines->begin += found + end_len;
     lines->scanned = 0;
     lines->number++;
+    lines->ending = lines->delimiter;
 
     /* Any line can have a mark, because `cat` may have joined several files. */
     if (!lines->whole && lines->delimiter_len == 0) {
@@ -156,7 +193,10 @@ static int line_take(struct lines *lines, size_t found, size_t end_len, const ui
                               "for one record");
             return lines_wrap_error(lines, STI_E_INVALID_ARGUMENT, err);
         }
-        found -= found > 0 && text[found - 1] == '\r';
+
+        bool has_cr = found > 0 && text[found - 1] == '\r';
+        found -= has_cr;
+        lines->ending = has_cr ? "\r\n" : "\n";
     }
 
     *line = (const uint8_t *)text;

@@ -30,6 +30,15 @@ struct lines {
     /* Set after lines_open: lines end with these bytes. A length of 0 is for text. */
     const char *delimiter;
     size_t delimiter_len;
+    const char *ending; /* what has ended the last line; "\n" also if nothing has */
+
+    /* Set after lines_open, or NULL. It sees the lines of a text as soon as they are read, with
+     * their CR and mark, so that it can refuse a file before its first line is used.
+     * @return STI_OK; STI_E_END: it needs no more lines; or the error for lines_next */
+    int (*inspect)(void *arg, const char *line, size_t len, struct sti_err *err);
+    void *inspect_arg;
+    size_t inspected; /* buf[..inspected) has these lines */
+    uint64_t inspected_number;
 };
 
 /* Open a file, or standard input for "-".

@@ -4,7 +4,7 @@ streamit_scripts(integration cli cli_edges cli_groups cli_produce cli_queues cli
   leaders metrics prometheus records recover retention scrub storage tiering topics LABELS integration)
 streamit_scripts(integration avro_values cli_decode cli_tasks conditional storage_move swaps LABELS integration)
 streamit_scripts(integration cli_many LABELS integration threads)
-streamit_scripts(integration cli_delivery cli_exec LABELS integration)
+streamit_scripts(integration cli_csv cli_delivery cli_exec LABELS integration)
 streamit_scripts(integration protobuf_records LABELS integration)
 streamit_scripts(integration cli_grammar options schema_guide LABELS integration)
 streamit_scripts(integration cli_schemas console_filter console_subjects LABELS integration)

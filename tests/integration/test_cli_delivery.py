@@ -73,6 +73,21 @@ class Pipes(DeliveryCase):
         self.assertEqual((member.returncode, self.committed("g")), (130, 0))
 
 
+class Commands(DeliveryCase):
+    def test_a_record_never_looks_like_several(self):
+        for value in b'{\n  "a": "x y"\n}\n', b"two\nlines", b"last":
+            self.produce(value, "--whole-file")
+
+        def run(group, *args, **options):
+            return self.consume("-g", group, "--from", "beginning", "--exec", "cat", *args, **options)
+
+        result = run("g", status=1)
+        self.assertEqual((result.out, self.committed("g")), ('{"a":"x y"}\n', 1))
+        self.assertIn("the group stays at offset 1 of t-0: the record contains a newline", result.err)
+        self.assertEqual(run("g", "--delimiter", r"\0").out, "two\nlines\0last\0")
+        self.assertEqual(run("h", "--batch-records", 1).out, '{\n  "a": "x y"\n}\n\ntwo\nlines\nlast\n')
+
+
 class Last(DeliveryCase):
     def test_markers_and_aborted_records_do_not_count(self):
         for number in range(4):

@@ -1,0 +1,485 @@
+/* csv_input.c -- reads the header of a CSV file, and writes its cells as JSON; see csv_input.h. */
+#include "csv_input.h"
+
+#include <ctype.h>
+#include <stdlib.h>
+#include <strings.h>
+#include <sys/param.h>
+
+#include "csv_mark.h"
+#include "lib/base/xalloc.h"
+#include "lib/serde/json_out.h"
+#include "streamit/text.h"
+
+enum { SHOWN_MAX = 30 }; /* bytes of a cell in a message */
+
+#define TITLE_ADVICE "If a title is above the header, drop it with `tail -n +2`"
+
+void csv_input_fini(struct csv_input *in)
+{
+    for (size_t i = 0; i < in->column_count; i++) {
+        free((void *)(uintptr_t)in->columns[i].name);
+    }
+
+    free(in->columns);
+    free(in->labels.data);
+    free(in->label_ends);
+    free(in->json.data);
+    jtree_fini(&in->tree);
+    csv_row_fini(&in->row);
+}
+
+static bool cell_is(struct csv_cell cell, const char *text)
+{
+    return cell.len == strlen(text) && (cell.len == 0 || memcmp(cell.text, text, cell.len) == 0);
+}
+
+static struct csv_cell cell_trim(struct csv_cell cell)
+{
+    for (; cell.len > 0 && cell.text[0] == ' '; cell.len--) {
+        cell.text++;
+    }
+    while (cell.len > 0 && cell.text[cell.len - 1] == ' ') {
+        cell.len--;
+    }
+    return cell;
+}
+
+static struct csv_cell cell_unmark(const struct csv_input *in, struct csv_cell cell)
+{
+    if (cell.len > 0 && cell.text[0] == CSV_MARK && !in->options.is_verbatim &&
+        csv_needs_mark(cell.text, cell.len)) {
+        return (struct csv_cell){cell.text + 1, cell.len - 1};
+    }
+    return cell;
+}
+
+static int not_utf8(struct sti_err *err)
+{
+    return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                       "the text is not UTF-8: save it as \"CSV UTF-8\", or convert it with iconv");
+}
+
+/* ---- the header ------------------------------------------------------------------------------ */
+
+/* True if a space follows each separator, as in "id, name". */
+static bool is_padded(const char *line, size_t len, char separator)
+{
+    size_t count = 0;
+
+    for (size_t i = 0; i + 1 < len; i++) {
+        if (line[i] == separator && line[i + 1] != ' ') {
+            return false;
+        }
+        count += line[i] == separator;
+    }
+    return count > 0;
+}
+
+/* Choose the separator by the first line. @return STI_E_WOULD_BLOCK if the next one decides */
+static int dialect_choose(struct csv_input *in, const char *line, size_t len, struct sti_err *err)
+{
+    char *separator = &in->options.separator, found[5];
+
+    /* Excel takes the separator from a line such as sep=; */
+    bool names_separator = len == 5 && strncasecmp(line, "sep=", 4) == 0;
+    if (names_separator && *separator == '\0' && line[4] != '"') {
+        *separator = line[4];
+    }
+    if (names_separator || len == 0) {
+        return STI_E_WOULD_BLOCK;
+    }
+
+    if (*separator == '\0') {
+        csv_separators_find(line, len, found);
+        if (strlen(found) > 1) {
+            return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                               "the separator is ambiguous, because the line has both '%c' and "
+                               "'%c': choose it with --csv-separator",
+                               found[0], found[1]);
+        }
+        in->has_one_column = found[0] == '\0';
+        *separator = in->has_one_column ? ',' : found[0];
+    }
+
+    csv_row_init(&in->row, *separator,
+                 in->options.columns == NULL && is_padded(line, len, *separator));
+    return STI_OK;
+}
+
+/* @param seen  an object with the earlier names */
+static int column_add(struct csv_input *in, struct csv_cell cell, json_t *seen, struct sti_err *err)
+{
+    cell = cell_trim(cell_unmark(in, cell));
+    char *name = xcheck(strndup(cell.len > 0 ? cell.text : "", cell.len));
+    size_t index = in->column_count++;
+
+    in->columns[index].name = name;
+    if (strlen(name) != cell.len || !json_put_string(&in->labels, name, cell.len)) {
+        return not_utf8(err);
+    }
+    json_put(&in->labels, ":");
+    in->label_ends[index] = in->labels.len;
+
+    if (name[0] != '\0' && json_object_get(seen, name) != NULL) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "two columns have the name \"%.*s\"",
+                           SHOWN_MAX, name);
+    }
+    if (json_object_set_new(seen, name, json_integer((json_int_t)index)) != 0 ||
+        in->labels.failed) {
+        xalloc_fail();
+    }
+    return STI_OK;
+}
+
+static int columns_set(struct csv_input *in, const struct csv_row *names, struct sti_err *err)
+{
+    if (names->count > CSV_CELLS_MAX) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "there are more than %d columns",
+                           CSV_CELLS_MAX);
+    }
+
+    json_t *seen = xcheck(json_object());
+    int rc = STI_OK;
+
+    in->columns = xcalloc(names->count + 1, sizeof *in->columns);
+    in->label_ends = xcalloc(names->count + 1, sizeof *in->label_ends);
+    for (size_t i = 0; rc == STI_OK && i < names->count; i++) {
+        rc = column_add(in, names->cells[i], seen, err);
+    }
+
+    const json_t *key = in->key_field != NULL ? json_object_get(seen, in->key_field) : NULL;
+    in->key_index = key != NULL ? (size_t)json_integer_value(key) : SIZE_MAX;
+    json_decref(seen);
+    if (rc == STI_OK && in->key_field != NULL && key == NULL) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "--key-field: there is no column \"%.*s\"; the first is \"%.*s\"",
+                           SHOWN_MAX, in->key_field, SHOWN_MAX, in->columns[0].name);
+    }
+
+    if (rc == STI_OK && in->schema != NULL) {
+        in->schema->codec->fields(in->schema, in->columns, in->column_count);
+    }
+    return rc;
+}
+
+static int header_of_option(struct csv_input *in, struct sti_err *err)
+{
+    struct csv_row names;
+
+    int rc = csv_row_of_names(&names, in->options.columns, err);
+    if (rc == STI_OK) {
+        rc = columns_set(in, &names, err);
+    }
+    csv_row_fini(&names);
+    return rc;
+}
+
+static int header_of_row(struct csv_input *in, struct sti_err *err)
+{
+    struct csv_cell first = in->row.cells[0];
+    struct number number;
+
+    /* The row would be lost as data. */
+    if (first.len > 0 && number_parse(first.text, first.len, &number)) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "the header begins with a number: if there is none, name the columns "
+                           "with --columns");
+    }
+
+    int rc = columns_set(in, &in->row, err);
+    return rc == STI_OK ? STI_E_WOULD_BLOCK : rc;
+}
+
+/* ---- cells: these return false, with nothing written, if the cell is of another type --------- */
+
+static bool boolean_put(struct buffer *out, struct csv_cell cell, bool is_only_type)
+{
+    static const char *const words[] = {"false", "true", "f", "t", "0", "1"};
+
+    for (size_t i = 0; i < (is_only_type ? sizeof words / sizeof *words : 2); i++) {
+        if (cell.len == strlen(words[i]) && strncasecmp(cell.text, words[i], cell.len) == 0) {
+            json_put(out, words[i % 2]);
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Write a cell that is JSON of one of these two kinds. */
+static bool literal_put(struct csv_input *in, struct csv_cell cell, enum jnode_kind one,
+                        enum jnode_kind other)
+{
+    const struct jnode *json = jtree_parse(&in->tree, cell.text, cell.len, JTREE_STRICT);
+    if (!jnode_is(json, one) && !jnode_is(json, other)) {
+        return false;
+    }
+
+    jnode_put(&in->json, json);
+    return true;
+}
+
+/* Write a number as JSON does: without a plus or leading zeros, and with a digit before a point. */
+static bool number_put(struct buffer *out, struct csv_cell cell, char mark)
+{
+    const char *at = cell.text, *end = at + cell.len;
+    size_t start = out->len;
+
+    json_put_bytes(out, "-", *at == '-');
+    at += *at == '-' || *at == '+';
+    while (end - at > 1 && at[0] == '0' && isdigit((unsigned char)at[1])) {
+        at++;
+    }
+    if (at == end || (*at != mark && !isdigit((unsigned char)*at)) ||
+        (mark != '.' && memchr(at, '.', (size_t)(end - at)) != NULL)) {
+        out->len = start;
+        return false;
+    }
+
+    json_put_bytes(out, "0", *at == mark);
+    json_put_bytes(out, at, (size_t)(end - at));
+    if (out->failed) {
+        return true;
+    }
+
+    uint8_t *point = mark != '.' ? memchr(out->data + start, mark, out->len - start) : NULL;
+    if (point != NULL) {
+        *point = '.';
+    }
+
+    struct number number;
+    bool is_number = number_parse(out->data + start, out->len - start, &number);
+    out->len = is_number ? out->len : start;
+    return is_number;
+}
+
+/* True for a text such as 1.234. Where semicolons are usual, that is a thousand and more. */
+static bool may_have_thousands(struct csv_cell cell)
+{
+    size_t sign = cell.text[0] == '-' || cell.text[0] == '+';
+    return cell.len >= sign + 5 && cell.len <= sign + 7 && cell.text[sign] != '0' &&
+           cell.text[cell.len - 4] == '.';
+}
+
+/* Write a cell of a column that accepts numbers, but no strings. */
+static int number_cell_put(struct csv_input *in, struct csv_cell cell, struct sti_err *err)
+{
+    const struct csv_options *o = &in->options;
+    int shown = (int)MIN(cell.len, SHOWN_MAX);
+
+    if (!number_put(&in->json, cell, o->decimal_mark != '\0' ? o->decimal_mark : '.')) {
+        if (cell_is(cell, "NaN") || cell_is(cell, "Infinity") || cell_is(cell, "-Infinity")) {
+            (void)json_put_string(&in->json, cell.text, cell.len);
+            return STI_OK;
+        }
+
+        bool has_comma = o->decimal_mark == '\0' && memchr(cell.text, ',', cell.len) != NULL;
+        return sti_err_set(
+            err, STI_E_INVALID_ARGUMENT, "\"%.*s\" is not a number%s", shown, cell.text,
+            has_comma ? ": for a decimal comma, use --decimal-mark ," : ", which the schema needs");
+    }
+
+    if (o->decimal_mark == '\0' && o->separator == ';' && may_have_thousands(cell)) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "%.*s is ambiguous in a file with semicolons: use --decimal-mark . if "
+                           "the point does not separate thousands",
+                           shown, cell.text);
+    }
+    return STI_OK;
+}
+
+/* Write a cell that is not empty. If it has none of the types, the encoder refuses its string. */
+static int cell_put(struct csv_input *in, struct csv_cell cell, unsigned accepts,
+                    struct sti_err *err)
+{
+    unsigned types = accepts & ~(unsigned)ACCEPTS_NULL;
+    struct csv_cell word = (types & ACCEPTS_TEXT) != 0 ? cell : cell_trim(cell);
+
+    if (types != ACCEPTS_TEXT && word.len > 0) {
+        if (((types & ACCEPTS_BOOLEAN) != 0 &&
+             boolean_put(&in->json, word, types == ACCEPTS_BOOLEAN)) ||
+            ((types & ACCEPTS_CONTAINER) != 0 &&
+             literal_put(in, word, JNODE_OBJECT, JNODE_ARRAY))) {
+            return STI_OK;
+        }
+        if ((types & (ACCEPTS_NUMBER | ACCEPTS_TEXT | ACCEPTS_WORD)) == ACCEPTS_NUMBER) {
+            return number_cell_put(in, word, err);
+        }
+        if ((types & ACCEPTS_NUMBER) != 0 && literal_put(in, word, JNODE_NUMBER, JNODE_NUMBER)) {
+            return STI_OK;
+        }
+    }
+    return json_put_string(&in->json, word.text, word.len) ? STI_OK : not_utf8(err);
+}
+
+/* The JSON of a cell without a value. @return NULL: the member is left out, and gets its default */
+static const char *absence_of(struct csv_cell cell, unsigned accepts)
+{
+    bool is_text = (accepts & ACCEPTS_TEXT) != 0 && cell.len == 0;
+
+    /* As in PostgreSQL, only quotes make an empty text where null is possible. */
+    if ((accepts & ACCEPTS_NULL) != 0 && !(is_text && cell.text != NULL)) {
+        return "null";
+    }
+    return is_text ? "\"\"" : NULL;
+}
+
+/* ---- rows ------------------------------------------------------------------------------------ */
+
+static int member_put(struct csv_input *in, size_t index, struct sti_err *err)
+{
+    const struct serde_field *column = &in->columns[index];
+    struct csv_cell cell = in->row.cells[index];
+
+    /* Some programs end each row with a separator. */
+    if (column->name[0] == '\0') {
+        return cell.len == 0
+                   ? STI_OK
+                   : sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                                 "column %zu has no name in the header. " TITLE_ADVICE, index + 1);
+    }
+
+    bool is_null = in->null_value != NULL && cell_is(cell, in->null_value);
+    unsigned accepts = column->accepts;
+    if (accepts == 0) {
+        accepts = ACCEPTS_TEXT | (is_null ? ACCEPTS_NULL : 0);
+    }
+
+    bool is_absent = is_null || cell.len == 0;
+    const char *absence = is_absent ? absence_of(cell, accepts) : NULL;
+    if (is_absent && absence == NULL) {
+        return STI_OK;
+    }
+
+    size_t label = index > 0 ? in->label_ends[index - 1] : 0;
+    json_put_bytes(&in->json, ",", in->json.len > 1);
+    json_put_bytes(&in->json, in->labels.data + label, in->label_ends[index] - label);
+    if (is_absent) {
+        json_put(&in->json, absence);
+        return STI_OK;
+    }
+
+    int rc = cell_put(in, cell_unmark(in, cell), accepts, err);
+    return rc == STI_OK ? rc : sti_err_wrap(err, rc, "column %.*s", SHOWN_MAX, column->name);
+}
+
+/* True for an empty line, and for the bare separators that a spreadsheet writes for an empty row. */
+static bool row_is_empty(const struct csv_row *row)
+{
+    for (size_t i = 0; i < MIN(row->count, CSV_CELLS_MAX); i++) {
+        if (row->cells[i].text != NULL) {
+            return false;
+        }
+    }
+    return row->count <= CSV_CELLS_MAX;
+}
+
+static bool row_repeats_header(const struct csv_input *in)
+{
+    for (size_t i = 0; i < in->column_count; i++) {
+        if (!cell_is(in->row.cells[i], in->columns[i].name)) {
+            return false;
+        }
+    }
+    return in->column_count > 1;
+}
+
+static int row_put(struct csv_input *in, struct csv_record *out, struct sti_err *err)
+{
+    if (in->row.count != in->column_count) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "the row has %zu cell%s, but %s has %zu%s",
+                           in->row.count, in->row.count == 1 ? "" : "s",
+                           in->options.columns != NULL ? "--columns" : "the header",
+                           in->column_count, in->json.data == NULL ? ". " TITLE_ADVICE : "");
+    }
+    if (row_repeats_header(in)) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "the row repeats the names of the columns: remove it, or load each file "
+                           "by itself");
+    }
+
+    int rc = STI_OK;
+    in->json.len = 0;
+    json_put(&in->json, "{");
+    for (size_t i = 0; rc == STI_OK && i < in->column_count; i++) {
+        rc = member_put(in, i, err);
+    }
+    json_put(&in->json, "}");
+    if (rc == STI_OK && in->json.failed) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+
+    *out = (struct csv_record){.json = in->json.data, .json_len = in->json.len};
+    if (rc != STI_OK || in->key_field == NULL) {
+        return rc;
+    }
+
+    out->key = cell_unmark(in, in->row.cells[in->key_index]);
+    if (out->key.len == 0 || (in->null_value != NULL && cell_is(out->key, in->null_value))) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "--key-field: the cell has no value");
+    }
+    return STI_OK;
+}
+
+/* Add a line to the row. @return STI_E_WOULD_BLOCK if the row goes on, or is empty */
+static int row_extend(struct csv_input *in, const struct lines *lines, const char *line, size_t len,
+                      struct sti_err *err)
+{
+    if (!in->row.is_open) {
+        in->row_line = lines->number;
+        in->row_bytes = 0;
+    }
+
+    /* With only one column in the header, this may be the real header, below a title. */
+    if (in->has_one_column && !in->row.is_open) {
+        char found[5];
+        csv_separators_find(line, len, found);
+        if (found[0] != '\0') {
+            return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                               "the row has '%c', but the first one has no separator: choose it "
+                               "with --csv-separator. " TITLE_ADVICE,
+                               found[0]);
+        }
+    }
+
+    in->row_bytes += len + 1;
+    if (in->row_bytes > lines->line_max + 1) {
+        return sti_err_set(err, STI_E_MESSAGE_TOO_LARGE,
+                           "the row from line %llu lacks a closing quote, or is too large",
+                           (unsigned long long)in->row_line);
+    }
+    if (!csv_row_add(&in->row, line, len, lines->ending)) {
+        return sti_err_set(
+            err, STI_E_INVALID_ARGUMENT,
+            "the row from line %llu is not CSV: a cell with a quote or CR must be in "
+            "quotes, and each quote in it doubled",
+            (unsigned long long)in->row_line);
+    }
+    return in->row.is_open || row_is_empty(&in->row) ? STI_E_WOULD_BLOCK : STI_OK;
+}
+
+int csv_input_add(struct csv_input *in, const struct lines *lines, const char *line, size_t len,
+                  struct csv_record *out, struct sti_err *err)
+{
+    int rc = STI_OK;
+
+    if (in->row.cells == NULL) {
+        (void)sti_text_start(&line, &len); /* with a delimiter, the line still has its mark */
+        rc = dialect_choose(in, line, len, err);
+    }
+    if (rc == STI_OK) {
+        rc = row_extend(in, lines, line, len, err);
+    }
+    if (rc == STI_OK && in->columns == NULL) {
+        rc = in->options.columns != NULL ? header_of_option(in, err) : header_of_row(in, err);
+    }
+    return rc == STI_OK ? row_put(in, out, err) : rc;
+}
+
+int csv_input_end(const struct csv_input *in, struct sti_err *err)
+{
+    return in->row.is_open ? sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                                         "the row from line %llu lacks a closing quote",
+                                         (unsigned long long)in->row_line)
+                           : STI_OK;
+}
