@@ -1,6 +1,7 @@
 # What `produce` reads; the tests and the fuzzer link it too.
 add_library(cli_input OBJECT csv_input.c csv_row.c field_path.c input.c lines.c not_lines.c)
-target_link_libraries(cli_input PUBLIC streamit_flags lib_serde streamit_client PkgConfig::JANSSON ${CSV_LIBRARY})
+target_link_libraries(cli_input PUBLIC streamit_flags lib_serde PkgConfig::JANSSON ${CSV_LIBRARY})
+target_include_directories(cli_input PUBLIC "${PROJECT_SOURCE_DIR}/client/include")
 
 # The `streamit` command.
 add_executable(streamit main.c args.c bundle.c call.c profile.c credentials.c help.c out.c table.c progress.c histogram.c load_generator.c format.c decoder.c cmd_topics.c cmd_cluster.c moves.c cmd_groups.c cmd_failed.c cmd_recover.c cmd_produce.c cmd_quota.c

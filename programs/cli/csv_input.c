@@ -23,7 +23,7 @@ void csv_input_fini(struct csv_input *in)
 
     free(in->columns);
     free(in->labels.data);
-    free(in->label_ends);
+    free(in->label_starts);
     free(in->json.data);
     jtree_fini(&in->tree);
     csv_row_fini(&in->row);
@@ -115,11 +115,12 @@ static int column_add(struct csv_input *in, struct csv_cell cell, json_t *seen, 
     size_t index = in->column_count++;
 
     in->columns[index].name = name;
+    json_put(&in->labels, ",");
     if (strlen(name) != cell.len || !json_put_string(&in->labels, name, cell.len)) {
         return not_utf8(err);
     }
     json_put(&in->labels, ":");
-    in->label_ends[index] = in->labels.len;
+    in->label_starts[index + 1] = in->labels.len;
 
     if (name[0] != '\0' && json_object_get(seen, name) != NULL) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "two columns have the name \"%.*s\"",
@@ -143,13 +144,15 @@ static int columns_set(struct csv_input *in, const struct csv_row *names, struct
     int rc = STI_OK;
 
     in->columns = xcalloc(names->count + 1, sizeof *in->columns);
-    in->label_ends = xcalloc(names->count + 1, sizeof *in->label_ends);
+    in->label_starts = xcalloc(names->count + 1, sizeof *in->label_starts);
     for (size_t i = 0; rc == STI_OK && i < names->count; i++) {
         rc = column_add(in, names->cells[i], seen, err);
     }
 
     const json_t *key = in->key_field != NULL ? json_object_get(seen, in->key_field) : NULL;
     in->key_index = key != NULL ? (size_t)json_integer_value(key) : SIZE_MAX;
+    in->has_only_strings =
+        in->schema == NULL && in->null_value == NULL && json_object_get(seen, "") == NULL;
     json_decref(seen);
     if (rc == STI_OK && in->key_field != NULL && key == NULL) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
@@ -276,7 +279,8 @@ static int number_cell_put(struct csv_input *in, struct csv_cell cell, struct st
         bool has_comma = o->decimal_mark == '\0' && memchr(cell.text, ',', cell.len) != NULL;
         return sti_err_set(
             err, STI_E_INVALID_ARGUMENT, "\"%.*s\" is not a number%s", shown, cell.text,
-            has_comma ? ": for a decimal comma, use --decimal-mark ," : ", which the schema needs");
+            has_comma ? ": use --decimal-mark , unless the comma separates thousands"
+                      : ", which the schema needs; --null-value names a text for no value");
     }
 
     if (o->decimal_mark == '\0' && o->separator == ';' && may_have_thousands(cell)) {
@@ -326,6 +330,36 @@ static const char *absence_of(struct csv_cell cell, unsigned accepts)
 
 /* ---- rows ------------------------------------------------------------------------------------ */
 
+/* A shortcut of member_put, for a whole row of strings that need no change.
+ * @return false, with nothing written, if it does not apply */
+static bool plain_members_put(struct csv_input *in)
+{
+    const struct csv_cell *cells = in->row.cells;
+    const uint8_t *labels = in->labels.data;
+    const size_t *starts = in->label_starts, count = in->column_count;
+
+    if (!in->row.is_plain || !in->has_only_strings) {
+        return false;
+    }
+
+    uint8_t *begin = json_reserve(&in->json, in->labels.len + in->row_bytes + 2 * count),
+            *to = begin;
+    for (size_t i = 0; to != NULL && i < count; i++) {
+        const struct csv_cell cell = cells[i];
+        if (cell.len > 0 && cell.text[0] == CSV_MARK) {
+            return false;
+        }
+
+        to = mempcpy(to, labels + starts[i], starts[i + 1] - starts[i]);
+        *to++ = '"';
+        to = cell.len > 0 ? mempcpy(to, cell.text, cell.len) : to;
+        *to++ = '"';
+    }
+
+    in->json.len += (size_t)(to - begin);
+    return true;
+}
+
 static int member_put(struct csv_input *in, size_t index, struct sti_err *err)
 {
     const struct serde_field *column = &in->columns[index];
@@ -351,9 +385,8 @@ static int member_put(struct csv_input *in, size_t index, struct sti_err *err)
         return STI_OK;
     }
 
-    size_t label = index > 0 ? in->label_ends[index - 1] : 0;
-    json_put_bytes(&in->json, ",", in->json.len > 1);
-    json_put_bytes(&in->json, in->labels.data + label, in->label_ends[index] - label);
+    const size_t *label = &in->label_starts[index];
+    json_put_bytes(&in->json, in->labels.data + label[0], label[1] - label[0]);
     if (is_absent) {
         json_put(&in->json, absence);
         return STI_OK;
@@ -386,6 +419,9 @@ static bool row_repeats_header(const struct csv_input *in)
 
 static int row_put(struct csv_input *in, struct csv_record *out, struct sti_err *err)
 {
+    if (in->row.count == 1 && in->column_count > 1 && cell_trim(in->row.cells[0]).len == 0) {
+        return STI_E_WOULD_BLOCK;
+    }
     if (in->row.count != in->column_count) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "the row has %zu cell%s, but %s has %zu%s",
                            in->row.count, in->row.count == 1 ? "" : "s",
@@ -400,14 +436,15 @@ static int row_put(struct csv_input *in, struct csv_record *out, struct sti_err 
 
     int rc = STI_OK;
     in->json.len = 0;
-    json_put(&in->json, "{");
-    for (size_t i = 0; rc == STI_OK && i < in->column_count; i++) {
+    bool is_written = plain_members_put(in);
+    for (size_t i = 0; !is_written && rc == STI_OK && i < in->column_count; i++) {
         rc = member_put(in, i, err);
     }
-    json_put(&in->json, "}");
-    if (rc == STI_OK && in->json.failed) {
+    json_put(&in->json, in->json.len > 0 ? "}" : "{}");
+    if (in->json.failed) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+    in->json.data[0] = '{'; /* in place of the first comma */
 
     *out = (struct csv_record){.json = in->json.data, .json_len = in->json.len};
     if (rc != STI_OK || in->key_field == NULL) {

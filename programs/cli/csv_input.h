@@ -28,11 +28,12 @@ struct csv_input {
     struct csv_row row;
     uint64_t row_line; /* where that row begins */
     size_t row_bytes;
-    bool has_one_column; /* the header has no separator, and no option names one */
+    bool has_one_column;   /* the header has no separator, and no option names one */
+    bool has_only_strings; /* each cell becomes a string */
     struct serde_field *columns;
     size_t column_count, key_index;
-    struct buffer labels; /* "name": for each column */
-    size_t *label_ends;
+    struct buffer labels; /* ,"name": for each column */
+    size_t *label_starts; /* one more than there are columns */
     struct buffer json;
     struct jtree tree; /* of a cell with an object or array */
 };

@@ -6,6 +6,8 @@
 #include <sys/param.h>
 
 #include "lib/base/xalloc.h"
+#include "lib/serde/json_out.h"
+#include "streamit/text.h"
 
 enum { CELL_GROWTH_BYTES = 1 << 20 }; /* libcsv would grow its buffer by 128 bytes */
 
@@ -58,24 +60,44 @@ static void cell_add(struct csv_row *row, const char *text, size_t len)
     row->count++;
 }
 
-/* Most lines have no quote, and need neither a parser nor a copy. @return false for the others */
-static bool plain_split(struct csv_row *row, const char *line, size_t len)
+/* Find the first byte that a JSON string cannot have as it is, or return `end`. */
+static const char *plain_pass(const char *at, const char *end)
 {
-    const char *begin = line, *end = line + len;
-    const char separator = row->separator;
+    for (;;) {
+        at = (const char *)json_plain_pass((const uint8_t *)at, (const uint8_t *)end);
+        size_t len = at < end ? sti_utf8_len(at, (size_t)(end - at)) : 0;
+        if (len < 2) {
+            return at;
+        }
+        at += len;
+    }
+}
 
-    for (const char *at = line; at < end; at++) {
-        if (*at == separator) {
-            cell_add(row, at > begin ? begin : NULL, (size_t)(at - begin));
-            begin = at + 1;
-        } else if (*at <= '"' && (*at == '"' || *at == '\r' || *at == '\n')) {
-            row->count = 0;
-            return false;
+/* Most lines have nothing to unescape or escape. They need neither a parser nor a copy, which would
+ * double the time of a load. @return false for any other line */
+static bool plain_split(struct csv_row *row, const char *at, const char *end)
+{
+    for (const char *stop = plain_pass(at, end);; at++) {
+        stop = stop < at ? plain_pass(at, end) : stop;
+
+        if (at == stop && at < end && *at == '"') {
+            stop = plain_pass(++at, end);
+            if (stop == end || *stop != '"') {
+                return false;
+            }
+            cell_add(row, at, (size_t)(stop - at));
+            at = stop + 1;
+        } else {
+            const char *next = memchr(at, row->separator, (size_t)(stop - at));
+            next = next != NULL ? next : stop;
+            cell_add(row, next > at ? at : NULL, (size_t)(next - at));
+            at = next;
+        }
+
+        if (at == end || *at != row->separator) {
+            return at == end;
         }
     }
-
-    cell_add(row, end > begin ? begin : NULL, (size_t)(end - begin));
-    return true;
 }
 
 /* The buffer may still move, so the cell gets its address when the row has ended. */
@@ -110,9 +132,11 @@ bool csv_row_add(struct csv_row *row, const char *line, size_t len, const char *
     if (!row->is_open) {
         row->count = row->bytes.len = 0;
         row->has_ended = false;
-        if (!row->is_padded && plain_split(row, line, len)) {
+        row->is_plain = !row->is_padded && plain_split(row, line, line + len);
+        if (row->is_plain) {
             return true;
         }
+        row->count = 0;
     }
 
     /* A row that ends before its line does has a CR outside of quotes. */

@@ -21,6 +21,7 @@ struct csv_row {
     struct csv_cell *cells; /* the first CSV_CELLS_MAX of a whole row, until the next line */
     size_t count;           /* of an open row: without the cell that is open */
     bool is_open;           /* the last line has ended within quotes */
+    bool is_plain;          /* if set, all cells are UTF-8 that JSON has without escapes */
 
     /* Private. */
     struct csv_parser *parser;

@@ -131,7 +131,7 @@ static void test_each_way_to_save_a_table_gives_the_same_records(void **state)
         "id, name\n007, \"Zoë\"\n8, \n",
         "id ,name \n007,Zoë\n8,\n",
         "id,name,\n007,Zoë,\n8,,\n",
-        "\n,\nid,name\n\n007,Zoë\n,\n8,\n,\n\n",
+        "\n,\nid,name\n\n007,Zoë\n,\n  \n8,\n,\n\n",
         "id,name\n'007,Zoë\n8,\n",
     };
     const char *records = "{`id`:`007`,`name`:`Zoë`}\n{`id`:`8`,`name`:``}\n";
