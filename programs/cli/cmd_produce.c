@@ -244,7 +244,7 @@ static int generated_check(const struct produce *p, struct sti_err *err)
                            "the topic has a schema (--schema-registry '' ignores it), but --size "
                            "generates random bytes");
     }
-    return rc;
+    return rc == STI_OK && in->check_raw != NULL ? in->check_raw(in->arg, INPUT_VALUE, err) : rc;
 }
 
 /* Send generated records of --size incompressible bytes. */
@@ -647,8 +647,9 @@ static int schema_latest(const struct produce *p, enum input_part part, const ch
 
 /* Refuse text for a topic that has no subject, but records with a schema. Such a topic may have
  * several kinds of records, and a text can fit the wrong one, so the user must choose. */
-static int recent_schema_check(struct produce *p, enum input_part part, struct sti_err *err)
+static int recent_schema_check(void *arg, enum input_part part, struct sti_err *err)
 {
+    struct produce *p = arg;
     const char *name = expression_subject_names[part];
     struct sti_schema_id id;
     char text[STI_GUID_TEXT_SIZE];
@@ -671,7 +672,7 @@ static int topic_schema_find(void *arg, enum input_part part, uint32_t *id, stru
 
     if (rc == STI_E_NOT_FOUND || rc == STI_E_UNSUPPORTED) {
         *id = 0;
-        return rc == STI_E_NOT_FOUND ? recent_schema_check(arg, part, err) : STI_OK;
+        return STI_OK;
     }
     return rc == STI_OK
                ? rc
@@ -729,6 +730,7 @@ static int schemas_open(struct produce *p)
     p->input.get_schema = schema_get;
     p->input.arg = p;
     p->input.find_schema = topic_schema_find;
+    p->input.check_raw = recent_schema_check;
     if (status == CLI_OK) {
         status = schema_find(p, INPUT_KEY);
     }

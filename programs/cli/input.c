@@ -99,6 +99,10 @@ static int schema_of(struct input *in, enum input_part part, uint32_t *id, struc
 
     if (!in->has_asked[part] && o->schema_ids[part] == 0 && o->find_schema != NULL) {
         rc = o->find_schema(o->arg, part, &in->found_ids[part], err);
+        if (rc == STI_OK && in->found_ids[part] == 0 && !in->had_own_id[part] &&
+            o->check_raw != NULL) {
+            rc = o->check_raw(o->arg, part, err);
+        }
     }
     in->has_asked[part] = rc == STI_OK;
     *id = o->schema_ids[part] != 0 ? o->schema_ids[part] : in->found_ids[part];
@@ -551,9 +555,11 @@ static int json_part(struct input *in, const struct jnode *line, enum input_part
                     jnode_get(line, parts[part].error) != NULL;
     bool is_undecoded = !has_option && jnode_is(value.json, JNODE_STRING) &&
                         (has_header || is_encoded(value.json->text, value.json->len));
+    in->had_own_id[part] |= has_own_id;
     if (is_bytes || (!has_own_id && (value.json->kind == JNODE_NULL || is_undecoded))) {
         rc = json_bytes(in, line, name, base64, data, len, err);
         if (rc != STI_OK || *data == NULL || has_header || is_encoded(*data, *len)) {
+            in->had_own_id[part] |= *data != NULL;
             return rc;
         }
     }

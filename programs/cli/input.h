@@ -49,6 +49,9 @@ struct input_options {
     /* Optional. Get the id of the topic's schema for a part, or 0 if it has none. It is called once,
      * for the first key or value that has no id, and an error ends the input. */
     int (*find_schema)(void *arg, enum input_part part, uint32_t *id, struct sti_err *err);
+    /* Optional. It may refuse the input after find_schema has found nothing. It is not called for
+     * the copy of a mixed topic, in which earlier lines have had their own ids. */
+    int (*check_raw)(void *arg, enum input_part part, struct sti_err *err);
     void *arg;
 };
 
@@ -67,7 +70,8 @@ struct input {
     struct buffer encoded[INPUT_PARTS], id_headers[INPUT_PARTS];
     struct serde_schema *schemas[INPUT_PARTS]; /* the last that was used, and its id */
     struct sti_schema_id used_ids[INPUT_PARTS];
-    bool has_asked[INPUT_PARTS]; /* find_schema */
+    bool has_asked[INPUT_PARTS];  /* find_schema */
+    bool had_own_id[INPUT_PARTS]; /* in an earlier JSON line */
     uint32_t found_ids[INPUT_PARTS];
     bool is_plain;        /* no part of a line of text has a schema */
     uint64_t empty_lines; /* the last lines of text that were empty */

@@ -7,6 +7,7 @@
 
 #include <linux/sockios.h>
 #include <poll.h>
+#include <stdbool.h>
 #include <sys/ioctl.h>
 #include <sys/param.h>
 #include <sys/stat.h>

@@ -35,7 +35,14 @@ bool recent_schema_find(const struct cli *cli, struct cli_decoder *decoder, cons
     struct sti_admin_description *d = NULL;
     struct sti_err err;
 
-    int rc = sti_admin_describe_topic(cli->client, topic, &d, &err);
+    /* Without a registry, nothing could be decoded. */
+    const struct registry_module *module;
+    struct registry *registry;
+    int rc = cli_decoder_registry(decoder, &module, &registry, &err);
+    if (rc == STI_OK) {
+        rc = sti_admin_describe_topic(cli->client, topic, &d, &err);
+    }
+
     for (size_t i = 0, read = 0; rc == STI_OK && i < d->partition_count; i++) {
         const struct sti_admin_partition *p = &d->partitions[i];
         const struct tail_range range = {.topic = topic,

@@ -370,13 +370,13 @@ class Decode(harness.TestCase):
         self.cli(self.host, "profile", "use", "p")
 
         five = self.frame(avro("int"), long(5))
-        self.cli(self.host, "produce", "t", "--value-schema", "1", data=b"5")
         self.cli(self.host, "produce", "t", data=b"plain")
+        self.cli(self.host, "produce", "t", "--value-schema", "1", data=b"5")
 
         shown = self.consume()
-        self.assertEqual(shown.out, "5\nplain\n")
+        self.assertEqual(shown.out, "plain\n5\n")
         self.assertNotIn("warning", shown.err)
-        self.assertEqual(self.consume("--schema-registry", "").out_bytes, five + b"\nplain\n")
+        self.assertEqual(self.consume("--schema-registry", "").out_bytes, b"plain\n" + five + b"\n")
 
         another = self.enterContext(Registry(None, self.registry.authorization))
         self.assertIn("HTTP 401", self.decoded(url=another.url)[0]["value_error"])
@@ -400,7 +400,9 @@ class Decode(harness.TestCase):
         self.assertIn("offset 1", done.err)
 
         self.registry.outage = None
-        self.assertEqual(self.consume(*args).json_lines, [{"v": 3}])
+        done = self.consume(*args, status=1)
+        self.assertEqual(done.json_lines, [{"v": 3}])
+        self.assertIn("the group stays at offset 2", done.err)  # the registry lacks its schema
 
     def test_a_slow_failure_is_not_repeated_for_each_id(self):
         self.produce([framed(schema_id) for schema_id in range(5)])

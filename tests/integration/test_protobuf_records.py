@@ -240,7 +240,7 @@ class Records(harness.TestCase):
         self.produce(
             [{"value_schema_id": schema_id, "value": {"order_id": "a", "by_name": {"x_y": {"order_id": "b"}}}}]
         )
-        self.produce([{"value": '{"orderId": "a"}'}, {"value": '{"n": NaN}'}])
+        self.cli(self.host, "produce", "t", "--schema-registry", "", data=b'{"orderId": "a"}\n{"n": NaN}\n')
 
         done = self.cli(self.host, "consume", "t", "-e", "-f", "%o", "--filter", "order_id = a")
         self.assertEqual(done.out.split(), ["0"])
