@@ -3,6 +3,7 @@
  * The result is the union of all types that the schema names for a property. References can form
  * cycles and multiply, so the depth and the steps are limited.
  */
+#include <stdbool.h>
 #include <string.h>
 
 #include "fields.h"

@@ -32,7 +32,7 @@ void reader_output(struct reader *r)
         ssize_t n = write(STDOUT_FILENO, r->out.data + pos, r->out.len - pos);
         if (n >= 0) {
             pos += (size_t)n;
-            r->written_end = c->pipe.written += n;
+            r->written_end = atomic_fetch_add(&c->pipe.written, n) + n;
         } else if (errno == EPIPE) {
             c->pipe_closed = true; /* the pipe's reader has exited: not an error */
         } else if (errno != EINTR) {

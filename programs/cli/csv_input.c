@@ -93,10 +93,11 @@ static int dialect_choose(struct csv_input *in, const char *line, size_t len, st
     if (*separator == '\0') {
         csv_separators_find(line, len, found);
         if (strlen(found) > 1) {
-            return sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                               "the separator is ambiguous, because the line has both '%c' and "
-                               "'%c': choose it with --csv-separator",
-                               found[0], found[1]);
+            (void)sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                              "the separator is ambiguous, because the line has both '%c' and "
+                              "'%c': choose it with --csv-separator",
+                              found[0], found[1]);
+            return STI_E_INVALID_ARGUMENT;
         }
         in->has_one_column = found[0] == '\0';
         *separator = in->has_one_column ? ',' : found[0];

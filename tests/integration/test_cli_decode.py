@@ -379,7 +379,7 @@ class Decode(harness.TestCase):
         self.assertEqual(self.consume("--schema-registry", "").out_bytes, b"plain\n" + five + b"\n")
 
         another = self.enterContext(Registry(None, self.registry.authorization))
-        self.assertIn("HTTP 401", self.decoded(url=another.url)[0]["value_error"])
+        self.assertIn("HTTP 401", self.decoded(url=another.url)[1]["value_error"])
 
     def test_an_absent_registry(self):
         self.produce([framed(1)])

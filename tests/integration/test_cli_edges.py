@@ -440,6 +440,8 @@ class Manual(Edge):
         self.assertGreater(len(help_of), 12)
         with open(self.path("orders.txt"), "w", encoding="utf-8") as file:
             file.write("berlin:18.5\nparis:21\n")
+        with open(self.path("orders.csv"), "w", encoding="utf-8") as file:
+            file.write("id,total\n1,18.5\n")
         os.symlink(harness.BUILD, self.path("build"))
         self.cli(node, "topic", "create", "--name", "t", "--partitions", "4")  # the topic of the examples of bench
         last = {}

@@ -91,7 +91,7 @@ static void expect_with(struct input_options options, const char *file, const ch
 #define CSV(...)   ((struct input_options){.form = INPUT_CSV, __VA_ARGS__})
 #define LINES(...) ((struct input_options){.form = INPUT_LINES, __VA_ARGS__})
 
-static void expect(const char *file, const char *records, const char *error)
+static void expect_csv(const char *file, const char *records, const char *error)
 {
     expect_with(CSV(), file, records, error);
 }
@@ -138,21 +138,22 @@ static void test_each_way_to_save_a_table_gives_the_same_records(void **state)
     (void)state;
 
     for (size_t i = 0; i < sizeof files / sizeof *files; i++) {
-        expect(files[i], records, NULL);
+        expect_csv(files[i], records, NULL);
     }
     expect_with(CSV(.csv.columns = "id,name"), "007;Zoë\n8;\n", records, NULL);
     expect_with(CSV(.delimiter = "\r", .delimiter_len = 1), "id,name\r007,\"Zoë\"\r8,\r", records,
                 NULL);
-    expect("id,name\n", "", NULL);
+    expect_csv("id,name\n", "", NULL);
 }
 
 static void test_a_cell_keeps_its_bytes(void **state)
 {
     (void)state;
 
-    expect("a,b\r\n\"x,\r\n\r\ny\n\"\"z\"\"\", 1 \r\n",
-           "{`a`:`x,\\r\\n\\r\\ny\\n\\`z\\``,`b`:` 1 `}\n", NULL);
-    expect("a\n'=1\n''=1\n'tis\n\"\"\n", "{`a`:`=1`}\n{`a`:`'=1`}\n{`a`:`'tis`}\n{`a`:``}\n", NULL);
+    expect_csv("a,b\r\n\"x,\r\n\r\ny\n\"\"z\"\"\", 1 \r\n",
+               "{`a`:`x,\\r\\n\\r\\ny\\n\\`z\\``,`b`:` 1 `}\n", NULL);
+    expect_csv("a\n'=1\n''=1\n'tis\n\"\"\n", "{`a`:`=1`}\n{`a`:`'=1`}\n{`a`:`'tis`}\n{`a`:``}\n",
+               NULL);
     expect_with(CSV(.csv.is_verbatim = true), "a\n'=1\n", "{`a`:`'=1`}\n", NULL);
     expect_with(CSV(.null_value = "NA"), "a,b\nNA,\n", "{`a`:null,`b`:``}\n", NULL);
     expect_with(CSV(.csv.separator = ';'), "a,b;c\n1,5;2\n", "{`a,b`:`1,5`,`c`:`2`}\n", NULL);
@@ -162,18 +163,19 @@ static void test_what_is_ambiguous_or_malformed_is_refused(void **state)
 {
     (void)state;
 
-    expect("a,b;c\n", "", "line 1: the separator is ambiguous");
-    expect("Orders\nid;name\n", "", "line 2: the row has ';'");
-    expect("Orders,\nid,name\n", "", "line 2: column 2 has no name");
-    expect("1,fine\n", "", "name the columns with --columns");
-    expect("a,a\n", "", "two columns have the name \"a\"");
-    expect("a,b\n1,2\n3\n", "{`a`:`1`,`b`:`2`}\n", "line 3: the row has 1 cell, but the header");
-    expect("a,b\n1,2,3\n", "", "line 2: the row has 3 cells");
-    expect("a,b\na,b\n", "", "line 2: the row repeats the names");
-    expect("a,b\n1,\"x\n2,y\n", "", "the row from line 2 lacks a closing quote");
-    expect("a,b\n1,5\" disk\n", "", "line 2: the row from line 2 is not CSV");
-    expect("a,b\n1,2\r3,4\n", "", "is not CSV");
-    expect("a,b\n1,Zo\xeb\n", "", "line 2: column b: the text is not UTF-8");
+    expect_csv("a,b;c\n", "", "line 1: the separator is ambiguous");
+    expect_csv("Orders\nid;name\n", "", "line 2: the row has ';'");
+    expect_csv("Orders,\nid,name\n", "", "line 2: column 2 has no name");
+    expect_csv("1,fine\n", "", "name the columns with --columns");
+    expect_csv("a,a\n", "", "two columns have the name \"a\"");
+    expect_csv("a,b\n1,2\n3\n", "{`a`:`1`,`b`:`2`}\n",
+               "line 3: the row has 1 cell, but the header");
+    expect_csv("a,b\n1,2,3\n", "", "line 2: the row has 3 cells");
+    expect_csv("a,b\na,b\n", "", "line 2: the row repeats the names");
+    expect_csv("a,b\n1,\"x\n2,y\n", "", "the row from line 2 lacks a closing quote");
+    expect_csv("a,b\n1,5\" disk\n", "", "line 2: the row from line 2 is not CSV");
+    expect_csv("a,b\n1,2\r3,4\n", "", "is not CSV");
+    expect_csv("a,b\n1,Zo\xeb\n", "", "line 2: column b: the text is not UTF-8");
     expect_bytes(CSV(), "a\0,\0b\0\n", 7, "", "line 1: the text is not UTF-8");
 }
 
@@ -199,15 +201,16 @@ static void test_avro_gives_the_types(void **state)
                        "{`name`:`n`,`type`:`long`,`default`:9},{`name`:`ok`,`type`:`boolean`},"
                        "{`name`:`note`,`type`:[`null`,`string`]},"
                        "{`name`:`tags`,`type`:{`type`:`array`,`items`:`int`},`default`:[]}]}");
-    expect("zip,n,ok,note,tags\n007, +007 ,TRUE,12,\"[1, 2]\"\n,,f,,\n1,9007199254740993,0,\"\",\n",
-           "{`zip`:`007`,`n`:7,`ok`:true,`note`:`12`,`tags`:[1,2]}\n"
-           "{`zip`:``,`n`:9,`ok`:false,`note`:null,`tags`:[]}\n"
-           "{`zip`:`1`,`n`:9007199254740993,`ok`:false,`note`:``,`tags`:[]}\n",
-           NULL);
-    expect("zip,n\n1,n/a\n", "", "line 2: column n: \"n/a\" is not a number");
-    expect("zip,ok,note\n1,,\n", "", "field ok: it is missing");
-    expect("Zip\n1\n", "", "has no field \"Zip\"");
-    expect("zip,ok,note,tags\n1,1,,\"[],\"\"n\"\":1\"\n", "", "field tags");
+    expect_csv(
+        "zip,n,ok,note,tags\n007, +007 ,TRUE,12,\"[1, 2]\"\n,,f,,\n1,9007199254740993,0,\"\",\n",
+        "{`zip`:`007`,`n`:7,`ok`:true,`note`:`12`,`tags`:[1,2]}\n"
+        "{`zip`:``,`n`:9,`ok`:false,`note`:null,`tags`:[]}\n"
+        "{`zip`:`1`,`n`:9007199254740993,`ok`:false,`note`:``,`tags`:[]}\n",
+        NULL);
+    expect_csv("zip,n\n1,n/a\n", "", "line 2: column n: \"n/a\" is not a number");
+    expect_csv("zip,ok,note\n1,,\n", "", "field ok: it is missing");
+    expect_csv("Zip\n1\n", "", "has no field \"Zip\"");
+    expect_csv("zip,ok,note,tags\n1,1,,\"[],\"\"n\"\":1\"\n", "", "field tags");
 }
 
 static void test_numbers_and_dates_are_never_guessed(void **state)
@@ -217,10 +220,10 @@ static void test_numbers_and_dates_are_never_guessed(void **state)
     schema_set("AVRO", "{`type`:`record`,`name`:`R`,`fields`:[{`name`:`sum`,`type`:{`type`:`bytes`,"
                        "`logicalType`:`decimal`,`precision`:9,`scale`:3}},"
                        "{`name`:`day`,`type`:{`type`:`int`,`logicalType`:`date`},`default`:0}]}");
-    expect("sum,day\n-.5,2026-12-18\n", "{`sum`:`-0.500`,`day`:`2026-12-18`}\n", NULL);
-    expect("sum,day\n1,46000\n", "", "field day: \"46000\" does not fit");
-    expect("sum;day\n12,5;\n", "", "use --decimal-mark ,");
-    expect("sum;day\n1.234;\n", "", "1.234 is ambiguous");
+    expect_csv("sum,day\n-.5,2026-12-18\n", "{`sum`:`-0.500`,`day`:`2026-12-18`}\n", NULL);
+    expect_csv("sum,day\n1,46000\n", "", "field day: \"46000\" does not fit");
+    expect_csv("sum;day\n12,5;\n", "", "use --decimal-mark ,");
+    expect_csv("sum;day\n1.234;\n", "", "1.234 is ambiguous");
     expect_with(CSV(.csv.decimal_mark = '.'), "sum;day\n1.234;\n",
                 "{`sum`:`1.234`,`day`:`1970-01-01`}\n", NULL);
     expect_with(CSV(.csv.decimal_mark = ','), "sum;day\n12,5;\n1.234;\n",
@@ -235,8 +238,8 @@ static void test_json_schema_gives_the_types(void **state)
                "{`$ref`:`#/$defs/row`,`$defs`:{`n`:{`type`:[`integer`,`null`]},"
                "`row`:{`allOf`:[{`properties`:{`a`:{`$ref`:`#/$defs/n`},"
                "`b`:{`anyOf`:[{`type`:`string`},{`type`:`number`}]},`c`:{`enum`:[1,2]}}}]}}}");
-    expect("a,b,c,d\n1,1.50,2,3\n,007,,\n",
-           "{`a`:1,`b`:1.50,`c`:2,`d`:`3`}\n{`a`:null,`b`:`007`,`d`:``}\n", NULL);
+    expect_csv("a,b,c,d\n1,1.50,2,3\n,007,,\n",
+               "{`a`:1,`b`:1.50,`c`:2,`d`:`3`}\n{`a`:null,`b`:`007`,`d`:``}\n", NULL);
 }
 
 static void test_a_cycle_of_references_ends(void **state)
