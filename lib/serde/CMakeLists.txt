@@ -6,6 +6,7 @@ streamit_library(serde_codecs calendar.c decimal.c decoding.c encoding.c schema.
 add_subdirectory(avro)
 add_subdirectory(json_schema)
 add_subdirectory(protobuf)
+target_sources(lib_serde_codecs PRIVATE fields_json.c avro/fields.c protobuf/fields.c)
 
 streamit_unit_test(test_expression tests/test_expression.c LINK lib_serde)
 target_compile_definitions(test_expression PRIVATE EXAMPLES="${PROJECT_SOURCE_DIR}/tests/lib/filter_examples.txt")
