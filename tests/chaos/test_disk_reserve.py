@@ -209,7 +209,10 @@ class Ext4(NoFreeByte, FullDisk, ClusterCase):
     def test_no_free_inode(self):
         node = self.start(mib=32)
         self.create(node, "t", "segment.bytes=65536")
-        self.produce(node, "t", lines(300))
+
+        # Two calls, so that the first segment ends below the new start, however the records are batched.
+        self.produce(node, "t", lines(100))
+        self.produce(node, "t", lines(300)[100 * (LINE + 1) :])
         self.wait_reserve(node)
 
         others = os.path.join(self.mount, "others")
