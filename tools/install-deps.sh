@@ -147,6 +147,27 @@ if [ "$(id -u)" -ne 0 ]; then
     as_root=sudo
 fi
 
+# How long another program, such as unattended-upgrades, may hold a lock of apt.
+lock_wait_s=600
+
+# update_lists: get new package lists, if that is possible. apt can wait for the lock of dpkg, but not for this one.
+update_lists()
+{
+    waited_s=0
+    while ! output=$($as_root env LC_ALL=C apt-get update 2>&1 < /dev/null) && [ "$waited_s" -lt "$lock_wait_s" ]; do
+        case $output in
+        *"Could not get lock"*) ;;
+        *) break ;;
+        esac
+        if [ "$waited_s" -eq 0 ]; then
+            echo "install-deps: waiting for another program that uses apt"
+        fi
+        sleep 2
+        waited_s=$((waited_s + 2))
+    done
+    printf '%s\n' "$output"
+}
+
 # source_of SUITE: the address of its packages, and the place in the configuration that names it
 source_of()
 {
@@ -165,7 +186,7 @@ add_suite()
     fi
     base=$(source_of "${1%-*}")
     if [ -z "$base" ]; then # apt tells only sources whose lists it has
-        $as_root apt-get update < /dev/null || true
+        update_lists
         base=$(source_of "${1%-*}")
     fi
     if [ -z "$base" ]; then
@@ -189,7 +210,7 @@ add_suite()
 refresh()
 {
     echo "install-deps: refreshing the package lists first"
-    $as_root apt-get update < /dev/null || true
+    update_lists
     offered=
     for package in $missing; do
         if apt-cache show "$package" 2> /dev/null | grep -q '^Filename:'; then
@@ -241,7 +262,7 @@ install_missing()
 {
     # shellcheck disable=SC2086 # lists of words
     $as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends \
-        -o Dpkg::Use-Pty=0 $io $missing < /dev/null
+        -o Dpkg::Use-Pty=0 -o DPkg::Lock::Timeout=$lock_wait_s $io $missing < /dev/null
 }
 
 echo "install-deps: installing ($*):$missing"
