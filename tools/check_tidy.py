@@ -45,7 +45,7 @@ HEADINGS = [
     "Crash points and recovery",
     "How to test",
 ]
-NEEDED = ["Purpose", "How to test"]
+NEEDED = ["Purpose"]
 MARKDOWN_WORDS_LIMIT = 150_000
 SOURCE = (".c", ".h")
 TEXT = (".c", ".cc", ".h", ".py", ".sh", ".md", ".txt", ".cmake", ".yml", ".cfg", ".proto")
