@@ -1,4 +1,6 @@
 /* id.c -- reads and writes the id of a record's schema. streamit/schema_id.h has the format. */
+#include <stdlib.h>
+
 #include "json_out.h"
 #include "lib/base/cursor.h"
 #include "serde.h"
@@ -85,10 +87,55 @@ int serde_encode(const struct serde_schema *schema, const struct serde_value *va
                         : sti_err_wrap(err, rc, "schema %s", sti_schema_id_format(&value->id, id));
 }
 
+/* Check a payload that its sender has encoded. */
+static int payload_check(const struct serde_schema *schema, const uint8_t *payload, size_t len,
+                         struct jtree *tree, struct sti_err *err)
+{
+    struct buffer json = {0}, again = {0};
+    const char *message = NULL;
+    const char *reason = schema->codec->decode(schema, payload, len, &json, &message);
+    int rc = STI_OK;
+
+    /* Any JSON decodes with a JSON Schema. Only the encoder validates it. */
+    if (reason == NULL && !json.failed && strcmp(schema->type, "JSON") == 0) {
+        const struct serde_value value = {
+            .json = jtree_parse(tree, (const char *)json.data, json.len, JTREE_STRICT)};
+        if (value.json == NULL) {
+            reason = tree->error;
+        } else {
+            rc = schema->codec->encode(schema, &value, &again, err);
+        }
+    }
+
+    if (json.failed || again.failed) {
+        rc = sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    } else if (reason != NULL) {
+        rc = sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s", reason);
+    }
+    free(json.data);
+    free(again.data);
+    return rc;
+}
+
 int serde_encode_text(const struct serde_schema *schema, const struct serde_value *value,
                       enum expression_subject part, const char *text, size_t len,
                       struct jtree *tree, struct buffer *out, struct sti_err *err)
 {
+    struct sti_schema_id own;
+    size_t prefix_len = sti_schema_id_parse((const uint8_t *)text, len, &own);
+    if (prefix_len > 0 && sti_schema_id_equal(&own, &value->id)) {
+        char id[STI_GUID_TEXT_SIZE];
+        int rc =
+            payload_check(schema, (const uint8_t *)text + prefix_len, len - prefix_len, tree, err);
+        if (rc != STI_OK) {
+            return sti_err_wrap(err, rc, "the %s begins with the ID of schema %s, but does not fit",
+                                expression_subject_names[part], sti_schema_id_format(&own, id));
+        }
+
+        buffer_put(out, text, len);
+        return out->failed ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory") : STI_OK;
+    }
+
     const struct jnode string = jnode_of_text(text, len);
     const char *refusal = sti_text_start(&text, &len);
     struct serde_value given = *value;

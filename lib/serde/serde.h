@@ -104,7 +104,8 @@ struct serde_value {
 int serde_encode(const struct serde_schema *schema, const struct serde_value *value,
                  struct buffer *out, struct buffer *header, struct sti_err *err);
 /* Like serde_encode, for a text that a person has written: it replaces `value->json`. The text may
- * have a byte order mark, and a key that is a string needs no quotes.
+ * have a byte order mark, and a key that is a string needs no quotes. Bytes that begin with
+ * `value->id` are encoded already: they are appended unchanged, if they fit the schema.
  * @param tree  for parsing; the caller keeps it for the next text, and ends with jtree_fini */
 int serde_encode_text(const struct serde_schema *schema, const struct serde_value *value,
                       enum expression_subject part, const char *text, size_t len,

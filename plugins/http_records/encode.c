@@ -37,6 +37,18 @@ static bool lacks_schema(const struct records_post *post, enum records_part part
     return post->schemas[part].id == 0 && post->schemas[part].text.len == 0 && has_part(post, part);
 }
 
+/* True if a body that is not called JSON begins with the ID of the topic's schema. Its sender has
+ * encoded it, so the encoder only checks it. */
+static bool is_encoded(const struct records_post *post)
+{
+    uint32_t wanted = post->schemas[RECORDS_VALUE].id;
+    struct sti_schema_id id;
+
+    return (post->format == RECORDS_UNTYPED || post->format == RECORDS_OTHER) && wanted != 0 &&
+           sti_schema_id_parse((const uint8_t *)post->body.data, post->body.len, &id) > 0 &&
+           !id.has_guid && id.number == wanted;
+}
+
 /* ---- waiting for another thread -------------------------------------------------------------- */
 
 /* The second hold keeps the request waiting between the end of the call and `woken`. */
@@ -201,7 +213,8 @@ static bool schemas_check(struct records_post *post)
         return false;
     }
 
-    if (post->format == RECORDS_OTHER && post->schemas[RECORDS_VALUE].id != 0) {
+    if (post->format == RECORDS_OTHER && post->schemas[RECORDS_VALUE].id != 0 &&
+        !is_encoded(post)) {
         records_refuse(request, 415,
                        "the topic has a schema: send " RECORDS_JSON ", or " RECORDS_BYTES
                        " to store the bytes as they are");
@@ -417,22 +430,10 @@ static void encoding_end(struct records_post *post)
 
     /* The first header of a single record is its content type, which is no longer true. */
     if (records_is_single(post->format) && post->schemas[RECORDS_VALUE].id != 0 &&
-        sti_http_header(post->request, "content-type") != NULL) {
+        !is_encoded(post) && sti_http_header(post->request, "content-type") != NULL) {
         post->header_count = --post->shared_count;
         memmove(post->headers, post->headers + 1, post->header_count * sizeof *post->headers);
     }
-}
-
-/* True if a body that is not called JSON begins with the ID of the topic's schema. Its sender has
- * encoded it, as for `streamit produce`. */
-static bool is_encoded(const struct records_post *post)
-{
-    uint32_t wanted = post->schemas[RECORDS_VALUE].id;
-    struct sti_schema_id id;
-
-    return (post->format == RECORDS_UNTYPED || post->format == RECORDS_OTHER) && wanted != 0 &&
-           sti_schema_id_parse((const uint8_t *)post->body.data, post->body.len, &id) > 0 &&
-           !id.has_guid && id.number == wanted;
 }
 
 bool records_encode(struct records_post *post)
@@ -461,9 +462,6 @@ bool records_encode(struct records_post *post)
         }
         if (!records_has_schemas(post->format) && post->schemas[RECORDS_KEY].id == 0 &&
             post->schemas[RECORDS_VALUE].id == 0) {
-            return true;
-        }
-        if (is_encoded(post)) {
             return true;
         }
         if (!schemas_check(post)) {

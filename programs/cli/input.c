@@ -166,6 +166,23 @@ static int text_encode(struct input *in, enum input_part part, uint32_t id, cons
     return rc;
 }
 
+/* Check bytes that begin with a schema id. If the topic has a schema, they must fit theirs. */
+static int encoded_check(struct input *in, enum input_part part, const void *data, size_t len,
+                         struct sti_err *err)
+{
+    struct sti_schema_id own;
+    uint32_t id;
+
+    in->had_own_id[part] = true;
+    int rc = schema_of(in, part, &id, err);
+    if (rc != STI_OK || id == 0) {
+        return rc;
+    }
+
+    (void)sti_schema_id_parse(data, len, &own);
+    return schema_explain(in, part, text_encode(in, part, own.number, &data, &len, err), err);
+}
+
 /* ---- text ---------------------------------------------------------------------------------- */
 
 /* Encode a key or value of a line of text, if it has a schema. */
@@ -175,8 +192,11 @@ static int text_part(struct input *in, enum input_part part, const void **data, 
     const struct input_options *o = in->options;
     uint32_t id;
 
-    if (*data == NULL || (o->schema_ids[part] == 0 && is_encoded(*data, *len))) {
+    if (*data == NULL) {
         return STI_OK;
+    }
+    if (o->schema_ids[part] == 0 && is_encoded(*data, *len)) {
+        return encoded_check(in, part, *data, *len, err);
     }
 
     int rc = schema_of(in, part, &id, err);
@@ -560,9 +580,14 @@ static int json_part(struct input *in, const struct jnode *line, enum input_part
     in->had_own_id[part] |= has_own_id;
     if (is_bytes || (!has_own_id && (value.json->kind == JNODE_NULL || is_undecoded))) {
         rc = json_bytes(in, line, name, base64, data, len, err);
-        if (rc != STI_OK || *data == NULL || has_header || is_encoded(*data, *len)) {
+        if (rc != STI_OK || *data == NULL || has_header) {
             in->had_own_id[part] |= *data != NULL;
             return rc;
+        }
+        if (is_encoded(*data, *len)) {
+            bool is_known_bad = jnode_get(line, parts[part].error) != NULL;
+            in->had_own_id[part] = true;
+            return is_known_bad || has_option ? STI_OK : encoded_check(in, part, *data, *len, err);
         }
     }
 

@@ -11,7 +11,7 @@
  * not_lines.h are refused.
  *
  * A key or value never goes as text to a topic that has a schema for it. It is encoded, or it has a
- * schema id already, or it is refused.
+ * schema id already and fits that schema, or it is refused.
  */
 #ifndef STREAMIT_CLI_INPUT_H
 #define STREAMIT_CLI_INPUT_H

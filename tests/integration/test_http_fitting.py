@@ -107,6 +107,27 @@ class Fitting(EncodingCase):
         self.http.post("t", "tea,4", content_type="application/octet-stream")
         self.assertEqual(self.values(), [b"tea,4"])
 
+    def test_bytes_with_a_schema_id_must_fit_that_schema(self):
+        self.begin()
+        value_id = self.register("t-value", json.dumps({"required": ["id"]}), schemaType="JSON")
+        key_id = self.register("t-key", '"string"')
+
+        def produce(body, status):
+            return self.cli(self.server, "produce", "t", "--whole-file", "--key", "abc", data=body, status=status)
+
+        for payload, reason in (b"garbage", "does not fit"), (b"{}", "the field id is missing"):
+            body = framed(value_id, payload)
+            for kind in "text/plain", "image/png":
+                self.assert_error(self.http.post("t", body, content_type=kind), 422, reason)
+            self.assertIn(reason, produce(body, 1).err)
+        self.assertIn("does not fit", produce(framed(key_id, b"garbage"), 1).err)
+
+        # The key has its own schema, whoever has encoded the value.
+        good = framed(value_id, b'{"id": 1}')
+        self.http.post("t?key=abc", good, content_type="text/plain")
+        produce(good, 0)
+        self.assertEqual([row[:2] for row in self.stored()], [(framed(key_id, b"\x06abc"), good)] * 2)
+
     def test_the_status_says_whether_all_lines_are_stored(self):
         self.begin()
         self.assert_error(self.http.post("t", "{}\r\n{}\r\n", content_type="application/json"), 422, LINES)
