@@ -82,9 +82,11 @@ static bool schema_find(struct serde_reader *reader, struct serde_part *part, bo
 
 /* Set `part->owner`. Another topic's schema may become this topic's, so that is asked again.
  * @return false after an error */
-static bool owner_find(struct serde_reader *reader, struct serde_part *part, bool is_key)
+static bool owner_find(struct serde_reader *reader, struct serde_part *part,
+                       const struct sti_schema_mark *mark, bool is_key)
 {
-    if (part->owner > STI_OWNER_OTHER) {
+    if (part->owner != STI_OWNER_NONE &&
+        sti_schema_judge(mark, part->owner, true) == STI_SCHEMA_CERTAIN) {
         return true;
     }
 
@@ -179,7 +181,7 @@ static bool schema_decode(struct serde_reader *reader, enum expression_subject w
         }
         return false;
     }
-    if (!owner_find(reader, part, which == SUBJECT_KEY)) {
+    if (!owner_find(reader, part, &mark, which == SUBJECT_KEY)) {
         return false;
     }
 

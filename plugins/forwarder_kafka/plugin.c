@@ -5,6 +5,7 @@
 
 #include "forwarder.h"
 #include "streamit/option_row.h"
+#include "streamit/schemas.h"
 
 static const struct sti_option *const options[] = {
     STI_OPTION_STRING(struct fwd_conf, "to", to, NULL, 1, 4096,
@@ -183,6 +184,9 @@ static const struct sti_lifecycle lifecycle = {.struct_size = sizeof lifecycle,
                                                .stop = stop,
                                                .destroy = destroy};
 
+static const struct sti_iface site = {.struct_size = sizeof site, .major = 1, .id = STI_SITE_ID};
+static const struct sti_iface *const provides[] = {&site, NULL};
+
 static const struct sti_requirement needs_gateway = {.struct_size = sizeof needs_gateway,
                                                      .iface = STI_GATEWAY_ID,
                                                      .major = STI_GATEWAY_MAJOR,
@@ -207,5 +211,6 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .summary = "Forwards topics to a central Kafka or StreamIt, over a link that comes and goes.",
     .options = options,
     .conf_size = sizeof(struct fwd_conf),
+    .provides = provides,
     .needs = needs,
     .life = &lifecycle};

@@ -17,8 +17,10 @@ enum { KEY, VALUE };
 
 enum {
     SUBJECT_SIZE = 2048,
-    DEPTH_MAX = 100,     /* of references */
-    LOST_ID_MAX = 65535, /* registries count from 1, so a larger one is not worth a call */
+    DEPTH_MAX = 100, /* of references */
+    /* A registry reaches it only after hundreds of gaps, so a larger ID is not worth a call. */
+    LOST_ID_MAX = 1 << 24,
+    OUTCOMES_MAX = 65536, /* raw bytes can begin like any number of IDs */
     RECHECK_S = 2,
     RETRY_MAX_S = 300
 };
@@ -328,6 +330,10 @@ static bool is_raw(struct fwd_schemas *schemas, struct fwd_schema_use *use, int 
         return true;
     }
 
+    if (json_object_size(schemas->centre) > OUTCOMES_MAX) {
+        fwd_schemas_forget(schemas);
+    }
+
     json_t *outcome = member_get(schemas->centre, digits_of(id).text);
     const json_t *subjects = json_object_get(outcome, "answer");
     if (subjects == NULL) {
@@ -335,7 +341,8 @@ static bool is_raw(struct fwd_schemas *schemas, struct fwd_schema_use *use, int 
         return false;
     }
 
-    /* Without the schema, nothing can be decoded. But that of a value hardly fits a key. */
+    /* Without the schema, nothing can be decoded. But that of a value hardly fits a key, and
+     * eight bytes are more often a number. */
     enum sti_schema_owner owner = STI_OWNER_NONE;
     bool may_fit = false;
     for (size_t i = 0; i < json_array_size(subjects); i++) {
@@ -345,7 +352,8 @@ static bool is_raw(struct fwd_schemas *schemas, struct fwd_schema_use *use, int 
             may_fit |= field == VALUE || !ends_with(subject, suffixes[VALUE]);
         }
     }
-    if (owner == STI_OWNER_NONE || sti_schema_judge(mark, owner, may_fit) == STI_SCHEMA_RAW) {
+    if (owner == STI_OWNER_NONE ||
+        sti_schema_judge(mark, owner, may_fit && !mark->is_number) == STI_SCHEMA_RAW) {
         return true;
     }
 
@@ -367,18 +375,18 @@ struct part {
     struct sti_schema_mark mark;
 };
 
-/* True if a part whose ID has only subjects of other topics turns out to be raw. */
+/* True if a part whose schema is only probable turns out to be raw. */
 static bool is_coincidence(struct fwd_schemas *schemas, struct fwd_schema_use *use,
-                           const struct part *part)
+                           const struct part *part, enum sti_schema_owner owner)
 {
     bool fits[2] = {true, true};
 
-    if (sti_schema_judge(&part->mark, STI_OWNER_OTHER, false) == STI_SCHEMA_RAW &&
+    if (sti_schema_judge(&part->mark, owner, false) == STI_SCHEMA_RAW &&
         fwd_trial_run(schemas->trials, &use->trial, use->topic, part->record, part->epoch, fits,
                       &use->error) != STI_OK) {
         return false;
     }
-    if (sti_schema_judge(&part->mark, STI_OWNER_OTHER, fits[part->field]) == STI_SCHEMA_RAW) {
+    if (sti_schema_judge(&part->mark, owner, fits[part->field]) == STI_SCHEMA_RAW) {
         return true;
     }
 
@@ -436,7 +444,7 @@ static bool id_translate(struct fwd_schemas *schemas, struct fwd_schema_use *use
         return false;
     }
     if (verdict != STI_SCHEMA_CERTAIN) {
-        return verdict == STI_SCHEMA_RAW || is_coincidence(schemas, use, part);
+        return verdict == STI_SCHEMA_RAW || is_coincidence(schemas, use, part, owner);
     }
 
     if (schemas->registry.conf->url == NULL) {
@@ -454,6 +462,7 @@ static bool id_translate(struct fwd_schemas *schemas, struct fwd_schema_use *use
     }
 
     use->last[part->field].change_count = schemas->change_count;
+    use->last[part->field].owner = owner;
     use->last[part->field].site_id = *id;
     use->last[part->field].centre_id = *id = centre_id_of(found, id->has_guid);
     return true;
@@ -520,7 +529,8 @@ static bool part_translate(struct fwd_schemas *schemas, struct fwd_schema_use *u
 
     struct sti_schema_id id = part.mark.id;
     if (use->last[part.field].change_count == schemas->change_count &&
-        sti_schema_id_equal(&use->last[part.field].site_id, &id)) {
+        sti_schema_id_equal(&use->last[part.field].site_id, &id) &&
+        sti_schema_judge(&part.mark, use->last[part.field].owner, true) == STI_SCHEMA_CERTAIN) {
         id = use->last[part.field].centre_id;
     } else if (!id_translate(schemas, use, &part, &id)) {
         return false;

@@ -3,8 +3,8 @@
  * streamit/schema_verdict.h decides, with the subjects in the site's topic _schemas. That topic is read
  * when the first record may need it. A certain ID is replaced, a probable one waits, and raw bytes stay.
  *
- * A producer may remember an ID that the site has lost with its disk. So the same rules apply to a small
- * ID that only the centre's registry has, and its record waits.
+ * A producer may remember an ID that the site has lost with its disk. So the same rules apply to an ID
+ * that only the centre's registry has, and its record waits.
  */
 #ifndef STREAMIT_FORWARDER_KAFKA_SCHEMAS_H
 #define STREAMIT_FORWARDER_KAFKA_SCHEMAS_H
@@ -45,6 +45,7 @@ struct fwd_schema_use {
     struct fwd_trial *trial;
     struct {
         uint64_t change_count;
+        enum sti_schema_owner owner;
         struct sti_schema_id site_id, centre_id;
     } last[2];            /* the last ID that was replaced in a key, and in a value */
     struct sti_err error; /* why its next record waits; STI_OK also if that is only for a moment */

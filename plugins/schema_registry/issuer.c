@@ -6,7 +6,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "streamit/schema_id.h"
+#include "streamit/schemas.h"
 
 enum { GAP_MIN = 1000, GAP_RANGE = 100000 };
 
@@ -20,14 +20,14 @@ void sr_issuer_init(struct sr_issuer *issuer, const struct sti_host *host)
         (void)snprintf(path, sizeof path, "%s/%s.issuer", host->node->data_dir, host->instance);
         int fd = open(path, O_RDONLY | O_CREAT | O_CLOEXEC, 0600);
         if (fd >= 0) {
-            (void)statx(fd, "", AT_EMPTY_PATH, STATX_INO | STATX_BTIME, &file);
+            (void)statx(fd, "", AT_EMPTY_PATH, STATX_INO | STATX_CTIME, &file);
             (void)close(fd);
         }
     }
 
     (void)snprintf(issuer->folder, sizeof issuer->folder, "%016llx.%016llx.%08x",
-                   (unsigned long long)file.stx_ino, (unsigned long long)file.stx_btime.tv_sec,
-                   file.stx_btime.tv_nsec);
+                   (unsigned long long)file.stx_ino, (unsigned long long)file.stx_ctime.tv_sec,
+                   file.stx_ctime.tv_nsec);
 }
 
 void sr_issuer_set_topic(struct sr_issuer *issuer, const struct sti_host *host,
@@ -50,7 +50,7 @@ void sr_signatures_note(struct sr_signatures *signatures, const struct sr_issuer
     uint32_t name_len;
     int64_t len;
 
-    signatures->is_foreign = true;
+    signatures->has_records = signatures->is_foreign = true;
     while (record->header_count > 0 &&
            sti_record_header_next(&pos, record->headers + record->headers_len, &name, &name_len,
                                   &value, &len) == STI_OK) {
@@ -63,10 +63,18 @@ void sr_signatures_note(struct sr_signatures *signatures, const struct sr_issuer
         signatures->is_foreign = false;
         if (len >= (int64_t)issuer->node_len &&
             memcmp(value, issuer->text, issuer->node_len) == 0) {
-            signatures->is_restored = (size_t)len != strlen(issuer->text) ||
-                                      memcmp(value, issuer->text, (size_t)len) != 0;
+            signatures->is_signed = (size_t)len == strlen(issuer->text) &&
+                                    memcmp(value, issuer->text, (size_t)len) == 0;
         }
     }
+}
+
+bool sr_signatures_are_behind(const struct sr_signatures *signatures, const struct sti_host *host)
+{
+    if (!signatures->has_records) {
+        return STI_HAS(host, provider_count) && host->provider_count(host->ctx, STI_SITE_ID) > 0;
+    }
+    return signatures->is_foreign || !signatures->is_signed;
 }
 
 int32_t sr_issuer_gap(const struct sti_host *host)

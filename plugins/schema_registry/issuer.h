@@ -5,10 +5,12 @@
  *
  *     streamit-issuer: CLUSTER_ID.TOPIC_ID/NODE_ID/FOLDER
  *
- * FOLDER is the inode and the birth time of a file in the node's data folder, which a copy does not
+ * FOLDER is the inode and the change time of a file in the node's data folder, which a copy does not
  * keep. The topic is *behind* if its last record is not signed for this cluster and topic, or if the
- * last signature of this node has another FOLDER. The next new id then follows a gap. Its size is
- * random, because the original, or another copy, may have left one too.
+ * last signature of this node is missing or has another FOLDER. The next new id then follows a gap.
+ * Its size is random, because the original, or another copy, may have left one too.
+ *
+ * An empty topic is behind only at a remote site, whose producers may remember the ids of a lost disk.
  */
 #ifndef SCHEMA_REGISTRY_ISSUER_H
 #define SCHEMA_REGISTRY_ISSUER_H
@@ -26,7 +28,8 @@ struct sr_issuer {
 
 /* What the records of a topic have shown. All zero for an empty one. */
 struct sr_signatures {
-    bool is_foreign, is_restored;
+    bool has_records, is_foreign;
+    bool is_signed; /* the last signature of this node has its FOLDER */
 };
 
 /* Set `folder`, and create its file if necessary. For the plugin's `start`. */
@@ -37,11 +40,7 @@ void sr_issuer_set_topic(struct sr_issuer *issuer, const struct sti_host *host,
 /* Take the next record of the topic. */
 void sr_signatures_note(struct sr_signatures *signatures, const struct sr_issuer *issuer,
                         const struct sti_record *record);
-
-static inline bool sr_signatures_are_behind(const struct sr_signatures *signatures)
-{
-    return signatures->is_foreign || signatures->is_restored;
-}
+bool sr_signatures_are_behind(const struct sr_signatures *signatures, const struct sti_host *host);
 
 /* The number of ids to skip in a topic that is behind. */
 int32_t sr_issuer_gap(const struct sti_host *host);

@@ -126,7 +126,7 @@ int32_t sr_topic_highest_id(const struct sr_registry *registry)
 
 int64_t sr_topic_next_id(const struct sr_registry *registry)
 {
-    bool is_behind = sr_signatures_are_behind(&registry->topic.signatures);
+    bool is_behind = sr_signatures_are_behind(&registry->topic.signatures, registry->host);
     return (int64_t)sr_topic_highest_id(registry) + 1 +
            (is_behind ? sr_issuer_gap(registry->host) : 0);
 }
@@ -390,7 +390,8 @@ static void append_publish(struct sr_registry *registry)
     int len = snprintf(offset, sizeof offset, "%" PRId64, append->offset);
 
     const char *signature = registry->topic.issuer.text;
-    bool signs = record->settles_ids || !sr_signatures_are_behind(&registry->topic.signatures);
+    bool signs = record->settles_ids ||
+                 !sr_signatures_are_behind(&registry->topic.signatures, registry->host);
     const struct sti_record_header headers[] = {{.name = STI_GATEWAY_OFFSET_HEADER,
                                                  .name_len = sizeof STI_GATEWAY_OFFSET_HEADER - 1,
                                                  .value = offset,

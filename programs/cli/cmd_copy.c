@@ -199,7 +199,7 @@ static int schemas_check(struct copy *c, int32_t partition, const struct sti_rec
             return sti_err_set(err, outage->code, "%s", outage->msg);
         }
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                           "%.40s-%d, offset %lld: the %s fits no schema, but %.40s has one. "
+                           "%.40s-%d, offset %lld: the %s fits no schema of %.40s. "
                            "`streamit consume | streamit produce` encodes JSON, and "
                            "--schema-registry '' copies any bytes",
                            c->source.topic, partition, (long long)record->offset, name,
@@ -394,6 +394,7 @@ static int subjects_find(struct copy *c, struct sti_err *err)
     }
 
     c->reader = cli_decoder_reader(&c->decoder);
+    c->reader.needs_certainty = true;
     serde_reader_set_topic(&c->reader, c->to_topic);
     return STI_OK;
 }
@@ -572,7 +573,7 @@ static const struct cli_option copy_options[] = {
      "wait for about 10 s (default: copy-GROUP- and a random number)"},
     {"compression", "C", OPT_COMPRESSION, "none, gzip, snappy, lz4 or zstd (default none)"},
     CLI_REGISTRY_OPTIONS(
-        "if the target has a subject in this registry, records without a schema are "
+        "if the target has a subject in this registry, records without its schemas are "
         "refused (default: the cluster's own; '': none)"),
     {0},
 };

@@ -448,6 +448,8 @@ void *copy_thread(void *arg);
 
 /* ---- settings.c, topics.c, groups.c ---- */
 
+/* True if a topic of the target has append.mode=mirror. */
+bool settings_is_copy(const struct sti_admin_description *target);
 /* Create the topic in the target, or bring its partitions and settings up to date. */
 int settings_sync(struct mirror *m, struct topic *topic, struct sti_err *err);
 /* Warn of a temporary error, or stop the topic for any other. STI_OK is ignored. */
@@ -460,6 +462,7 @@ void topics_fit_link(struct mirror *m);
 int64_t topics_partition_count(const struct mirror *m);
 /* Sync the topics that are due, or all of them, and start the partitions that do not run. */
 void topics_start(struct mirror *m, bool sync_all);
+bool topic_is_selected(const struct options *options, const char *name);
 /* End append.mode=mirror. */
 void topics_finish(struct mirror *m);
 void topics_free(struct mirror *m);

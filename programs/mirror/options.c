@@ -26,7 +26,7 @@ static const char help[] =
     "  --finish            copy until the source is idle, then open the topics for producers\n"
     "  --idle-ms N         how long the source must have had no write (default: 10s)\n"
     "  --allow-gaps        continue if the source has deleted records that were not copied\n"
-    "  --ignore-schema-ids copy records whose schema IDs mean other schemas in the target\n"
+    "  --ignore-schema-ids copy records whose schema IDs may mean other schemas in the target\n"
     "  --replication N     replicas of new topics (default: as in the source)\n"
     "  --compression C     none, gzip, snappy, lz4 or zstd (default: lz4)\n"
     "  --timeout-ms N      of a request, and of the first contact (default: 30s)\n"

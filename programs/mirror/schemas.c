@@ -7,6 +7,7 @@
 #include <ctype.h>
 #include <jansson.h>
 
+#include "streamit/reload.h"
 #include "streamit/schema_verdict.h"
 
 enum { POLL_MS = 20, TARGET_AGE_MS = 5000, ID_SIZE = 24 };
@@ -15,17 +16,19 @@ enum { POLL_MS = 20, TARGET_AGE_MS = 5000, ID_SIZE = 24 };
 
 /* What one topic _schemas has had. */
 struct registry {
-    /* ID: {"digest": NUMBER, "subjects": {NAME: null}}. An ID that was deleted permanently before
-     * the topic was read has neither. */
+    /* ID: {"digest": NUMBER, "subjects": {NAME: null}, "references": {"VERSION/SUBJECT": null}}. An
+     * ID that was deleted permanently before the topic was read has none of them. */
     json_t *ids;
-    int64_t next; /* the offset to read */
+    json_t *versions; /* "VERSION/SUBJECT": its member of `ids` */
+    int64_t next;     /* the offset to read */
 };
 
 struct schemas {
     struct registry source, target;
     uint8_t target_id[16];
-    int64_t target_ms;  /* when the target was last read; 0: read it before the next use */
-    rd_kafka_t *client; /* reads the source; NULL until it is needed */
+    bool target_gives_ids; /* it has a registry whose topic no mirror fills */
+    int64_t target_ms;     /* when the target was last read; 0: read it before the next use */
+    rd_kafka_t *client;    /* reads the source; NULL until it is needed */
 };
 
 /* Protects mirror.schemas. It is never taken with state_lock, because its holder may wait. */
@@ -46,9 +49,11 @@ static uint64_t digest_add(uint64_t digest, const json_t *json)
 static json_int_t digest_of(const json_t *version, const char *schema)
 {
     const json_t *references = json_object_get(version, "references");
+    const char *type = json_string_value(json_object_get(version, "schemaType"));
     json_t *parsed = json_loads(schema, JSON_DECODE_ANY, NULL);
-    uint64_t digest = parsed != NULL ? digest_add(HASH64_INIT, parsed) : HASH64_INIT;
+    uint64_t digest = hash64_text(HASH64_INIT, type != NULL ? type : "AVRO");
 
+    digest = parsed != NULL ? digest_add(digest, parsed) : digest;
     for (const char *at = schema; parsed == NULL && *at != '\0'; at++) {
         digest = isspace((unsigned char)*at) ? digest : hash64_text(digest, (char[]){*at, '\0'});
     }
@@ -70,6 +75,18 @@ static const char *id_format(json_int_t id, char text[ID_SIZE])
     return text;
 }
 
+/* Add a member that is named after the version and the subject of a record or a reference. */
+static void version_set(json_t *object, const json_t *version, json_t *value)
+{
+    const char *subject = json_string_value(json_object_get(version, "subject"));
+    json_t *name = must(
+        json_sprintf("%lld/%s", (long long)json_integer_value(json_object_get(version, "version")),
+                     subject != NULL ? subject : ""));
+
+    (void)json_object_set(object, json_string_value(name), value);
+    json_decref(name);
+}
+
 static void registry_apply(struct registry *registry, const void *value, size_t len)
 {
     json_t *json = json_loadb(value, len, 0, NULL);
@@ -84,6 +101,13 @@ static void registry_apply(struct registry *registry, const void *value, size_t 
                                    id_format(json_integer_value(json_object_get(json, "id")), id));
         (void)json_object_set_new(entry, "digest", json_integer(digest_of(json, schema)));
         (void)json_object_set_new(member_get(entry, "subjects"), subject, json_null());
+        version_set(registry->versions, json, entry);
+
+        const json_t *references = json_object_get(json, "references");
+        for (size_t i = 0; i < json_array_size(references); i++) {
+            version_set(member_get(entry, "references"), json_array_get(references, i),
+                        json_null());
+        }
     } else if (deleted_id > 0) {
         (void)member_get(registry->ids, id_format(deleted_id, id));
     }
@@ -93,6 +117,7 @@ static void registry_apply(struct registry *registry, const void *value, size_t 
 static void registry_clear(struct registry *registry)
 {
     (void)json_object_clear(registry->ids);
+    (void)json_object_clear(registry->versions);
     registry->next = 0;
 }
 
@@ -129,15 +154,30 @@ static int target_records_read(struct mirror *m, struct registry *target, int64_
     return rc;
 }
 
+static int target_registry_find(struct mirror *m, bool *is_found, struct sti_err *err)
+{
+    struct sti_admin_plugins *plugins = NULL;
+
+    int rc = sti_admin_list_plugins(m->target, &plugins, err);
+    for (size_t i = 0; rc == STI_OK && i < plugins->count; i++) {
+        *is_found |= strcmp(plugins->instances[i]->plugin, "schema_registry") == 0;
+    }
+    sti_admin_plugins_free(plugins);
+    return rc;
+}
+
 static int target_read(struct mirror *m, struct sti_err *err)
 {
     struct schemas *schemas = m->schemas;
     struct sti_admin_description *topic = NULL;
 
     int rc = sti_admin_describe_topic(m->target, SCHEMAS_TOPIC, &topic, err);
+    schemas->target_gives_ids = rc == STI_OK && !settings_is_copy(topic);
     if (rc == STI_E_UNKNOWN_TOPIC) {
         registry_clear(&schemas->target);
-        rc = STI_OK;
+        rc = topic_is_selected(&m->options, SCHEMAS_TOPIC)
+                 ? STI_OK
+                 : target_registry_find(m, &schemas->target_gives_ids, err);
     } else if (rc == STI_OK && topic->partitions[0].log_end < 0) {
         rc = sti_err_set(err, STI_E_UNAVAILABLE, "it has no leader in the target");
     } else if (rc == STI_OK) {
@@ -223,16 +263,42 @@ static struct schemas *schemas_lock(struct mirror *m)
         m->schemas = xcalloc(1, sizeof *m->schemas);
         m->schemas->source.ids = must(json_object());
         m->schemas->target.ids = must(json_object());
+        m->schemas->source.versions = must(json_object());
+        m->schemas->target.versions = must(json_object());
     }
     return m->schemas;
 }
 
-static bool is_different(const json_t *in_source, const json_t *in_target)
+static bool digests_differ(const json_t *in_source, const json_t *in_target)
 {
     const json_t *a = json_object_get(in_source, "digest");
     const json_t *b = json_object_get(in_target, "digest");
 
     return a != NULL && b != NULL && !json_equal(a, b);
+}
+
+/* Compare two schemas, and all that they reference. Equal digests mean equal names of references. */
+static bool is_different(const struct schemas *schemas, const json_t *in_source,
+                         const json_t *in_target)
+{
+    bool differs = digests_differ(in_source, in_target);
+    if (differs || json_object_get(in_target, "references") == NULL) {
+        return differs;
+    }
+
+    /* The loop also visits the names that it adds, and each of them once. */
+    json_t *names = must(json_object());
+    (void)json_object_update(names, json_object_get(in_source, "references"));
+    for (void *at = json_object_iter(names); at != NULL && !differs;
+         at = json_object_iter_next(names, at)) {
+        const char *name = json_object_iter_key(at);
+        const json_t *referenced = json_object_get(schemas->source.versions, name);
+
+        differs = digests_differ(referenced, json_object_get(schemas->target.versions, name));
+        (void)json_object_update_missing(names, json_object_get(referenced, "references"));
+    }
+    json_decref(names);
+    return differs;
 }
 
 /* The mirror does not decode, so the schema of another topic may always fit. */
@@ -260,9 +326,10 @@ static int mark_check(struct mirror *m, const struct sti_schema_mark *mark, cons
     int rc = now_ms() - schemas->target_ms > TARGET_AGE_MS ? target_read(m, err) : STI_OK;
     const json_t *in_target = json_object_get(schemas->target.ids, id_format(mark->id.number, id));
     const json_t *in_source = json_object_get(schemas->source.ids, id);
+    bool is_unused = in_target == NULL && schemas->target_gives_ids;
 
-    if (rc == STI_OK && in_target != NULL && !*is_current &&
-        (in_source == NULL || is_different(in_source, in_target))) {
+    if (rc == STI_OK && (in_target != NULL || is_unused) && !*is_current &&
+        (in_source == NULL || is_different(schemas, in_source, in_target))) {
         rc = source_read(m, err);
         in_source = json_object_get(schemas->source.ids, id);
         *is_current = rc == STI_OK;
@@ -271,11 +338,20 @@ static int mark_check(struct mirror *m, const struct sti_schema_mark *mark, cons
         return sti_err_wrap(
             err, rc, "cannot read " SCHEMAS_TOPIC " to compare schema IDs (see " IGNORE_OPTION ")");
     }
-    if (!is_different(in_source, in_target) || !has_schema(mark, in_source, topic, is_key)) {
+    if (!(is_unused || is_different(schemas, in_source, in_target)) ||
+        !has_schema(mark, in_source, topic, is_key)) {
         return STI_OK;
     }
 
     schemas->target_ms = 0;
+    if (is_unused) {
+        return sti_err_set(err, STI_E_ALREADY_EXISTS,
+                           "the schema ID %s of %.40s is missing in the target's registry, which "
+                           "may reuse it. Mirror " SCHEMAS_TOPIC
+                           " too, import the schemas, or use " IGNORE_OPTION
+                           " if all readers keep the source's registry",
+                           id, topic);
+    }
     return sti_err_set(err, STI_E_ALREADY_EXISTS,
                        "the schema ID %s of %.50s means another schema in the target's registry. "
                        "Move to a cluster without schemas of its own, or use " IGNORE_OPTION
@@ -339,7 +415,7 @@ int schemas_check_all(struct mirror *m, struct sti_err *err)
         const json_t *in_target = json_object_get(schemas->target.ids, id);
         bool is_missing = in_target == NULL && json_object_size(in_source) > 0;
 
-        if (rc == STI_OK && (is_missing || is_different(in_source, in_target))) {
+        if (rc == STI_OK && (is_missing || is_different(schemas, in_source, in_target))) {
             rc = sti_err_set(
                 err, STI_E_ALREADY_EXISTS,
                 "the schema ID %s %s the target, whose " SCHEMAS_TOPIC
@@ -363,5 +439,7 @@ void schemas_free(struct mirror *m)
     }
     json_decref(m->schemas->source.ids);
     json_decref(m->schemas->target.ids);
+    json_decref(m->schemas->source.versions);
+    json_decref(m->schemas->target.versions);
     free(m->schemas);
 }

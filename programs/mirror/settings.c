@@ -62,6 +62,11 @@ static const char *own_value(const struct sti_admin_description *target, const c
     return "";
 }
 
+bool settings_is_copy(const struct sti_admin_description *target)
+{
+    return strcmp(own_value(target, "append.mode"), "mirror") == 0;
+}
+
 /* @param event  out: it owns the entries; the caller destroys it, also after an error */
 static int entries_read(struct mirror *m, const struct topic *topic, rd_kafka_event_t **event,
                         struct entries *out, struct sti_err *err)
@@ -237,7 +242,7 @@ static int topic_update(struct mirror *m, struct topic *topic, const struct entr
                         const struct sti_admin_description *target, struct sti_err *err)
 {
     int rc = STI_OK;
-    if (strcmp(own_value(target, "append.mode"), "mirror") != 0) {
+    if (!settings_is_copy(target)) {
         /* Both registries may have gone on by themselves, and to the same length. */
         if (strcmp(topic->name, SCHEMAS_TOPIC) == 0 && target->partitions[0].log_end > 0) {
             rc = schemas_check_all(m, err);
@@ -268,7 +273,7 @@ static int topic_update(struct mirror *m, struct topic *topic, const struct entr
 static void state_update(struct topic *topic, const struct entries *entries,
                          const struct sti_admin_description *target)
 {
-    topic->finished = strcmp(own_value(target, "append.mode"), "mirror") != 0;
+    topic->finished = !settings_is_copy(target);
     if (!topic->finished) {
         topic->opened_ms = 0;
     } else if (topic->opened_ms == 0) {

@@ -65,7 +65,7 @@ static bool is_internal(const char *name)
            strncmp(name, STI_PLUGIN_TOPIC_PREFIX, strlen(STI_PLUGIN_TOPIC_PREFIX)) == 0;
 }
 
-static bool is_selected(const struct options *options, const char *name)
+bool topic_is_selected(const struct options *options, const char *name)
 {
     bool is_excluded =
         options->exclude_topics != NULL && options_match(&options->exclude_topics_regex, name);
@@ -346,7 +346,7 @@ int topics_discover(struct mirror *m, struct sti_err *err)
     for (int i = 0; i < metadata->topic_cnt; i++) {
         const rd_kafka_metadata_topic_t *found = &metadata->topics[i];
         m->source.has_schemas |= strcmp(found->topic, SCHEMAS_TOPIC) == 0;
-        if (is_selected(&m->options, found->topic)) {
+        if (topic_is_selected(&m->options, found->topic)) {
             topic_note(m, found);
         }
     }

@@ -67,6 +67,16 @@ class Registry(ClusterCase):
         self.cli(cluster.servers, "node", "remove", 3)
         harness.until("the node has no replica", lambda: replicas() == 2)
 
+    def test_the_first_id_of_a_further_node_follows_a_gap(self):
+        """It has no signature that would show a restore of the whole cluster."""
+        cluster = self.begin()
+        ids = [
+            self.patiently(cluster[node], "POST", f"/subjects/{name}/versions", {"schema": record(name)})["id"]
+            for node, name in zip((1, 2, 1, 2), "ABCD")
+        ]
+        self.assertGreater(ids[1], 1000)
+        self.assertEqual(ids, [1, ids[1], ids[1] + 1, ids[1] + 2])
+
     def test_every_node_encodes_posted_json_with_a_new_schema(self):
         cluster = self.begin(more=http_records.instances)
         self.cli(cluster.servers, "topic", "create", "t", "--partitions", 1, "--replication", 3)
@@ -202,8 +212,8 @@ class Registry(ClusterCase):
 
         harness.until("the record is compacted", is_compacted)
         leader.start()
-        self.assertEqual(
-            self.patiently(leader, "POST", "/subjects/new/versions", {"schema": record()})["id"], highest + 1
+        self.assertGreater(
+            self.patiently(leader, "POST", "/subjects/new/versions", {"schema": record()})["id"], highest
         )
         lists = [self.patiently(node, "GET", "/schemas") for node in self.nodes]
         self.assertEqual(lists, [lists[0]] * 3)

@@ -51,6 +51,16 @@ class Verdicts(harness.TestCase):
         self.api.register("t-value", ITEM)
         self.assertEqual(self.read(), ([(False, True), (False, False)] + [(False, True)] * 3, 0, 0))
 
+    def test_a_file_name_or_a_record_name_does_not_make_a_number_certain(self):
+        self.begin(http_records.instances())
+        for subject in "shop%2Fitem", "item.proto", "item.json", "t-item.avsc":
+            self.api.register(subject, ITEM)
+        self.store(NUMBER, framed(1, b"\x02rest"))
+        self.assertEqual(self.read(), ([(False, False)] * 2, 0, 0))
+
+        self.api.register("shop.Item", ITEM)
+        self.assertEqual(self.read(), ([(False, True), (False, False)], 1, 1))
+
     def test_a_forwarder_sends_raw_bytes_and_holds_back_a_probable_schema(self):
         receiver = Receiver()
         self.addCleanup(receiver.close)
@@ -73,6 +83,9 @@ class Verdicts(harness.TestCase):
         self.store(b'{"id": 2}')
         self.assertIn("offset 1: the value fits no schema", self.cli(self.host, *copy, status=1).err)
         self.assertEqual(self.cli(self.host, *copy, "--schema-registry", "").json["records"], 1)
+
+        self.store(framed(self.api.register("t-value", record("Other", n="int")), b"\x02"))
+        self.assertIn("offset 2: the value fits no schema of t-old", self.cli(self.host, *copy, status=1).err)
 
     def test_a_schema_in_use_is_deleted_permanently_only_on_purpose(self):
         self.begin()

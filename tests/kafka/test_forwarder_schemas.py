@@ -99,8 +99,36 @@ class Schemas(SchemaCase):
         self.wait_acknowledged(3)
         self.assertEqual([each.value for each in self.read_centre("shop.sales")], [*raw, framed(2, b"\2")])
 
+    def test_a_number_with_the_id_of_a_record_name_is_never_replaced(self):
+        at_centre = self.at_centre.register("shop.Order", UNRELATED)
+        self.start_site(partitions=1, registry=self.url)
+        with Api(self.site) as api:
+            point = record("Point", x="int", y="int", z="int")
+            named = api.register("shop.Point", point)
+            raw = [framed(named, b"\x31\x2d\x80"), framed(at_centre, b"\x31\x2d\x80")]
+            longer, number = b"\x80\x01\2\2", b"\x31\x2d\0"
+            values = framed(named, longer), *raw, framed(named, number)
+            produce(self.site.kafka, "sales", [{"value": value} for value in values])
+            self.wait_condition("forwarder_schema_waits", "another subject.* sales-value")
+            api.register("sales-value", point)
+
+        self.wait_acknowledged(4)
+        self.assertEqual(
+            [each.value for each in self.read_centre("shop.sales")], [framed(2, longer), *raw, framed(2, number)]
+        )
+
+    def test_a_site_starts_at_a_random_id(self):
+        """A producer may remember the IDs of its last disk."""
+        self.start_site(partitions=1, registry=self.url)
+        with Api(self.site) as api:
+            api.ok("PUT", "/config", {"compatibility": "NONE"})
+            first = api.register("sales-value", ROOM)
+            self.assertGreater(first, 1000)
+            self.assertEqual(api.register("sales-value", UNRELATED), first + 1)
+
     def test_an_id_that_only_the_centre_knows_waits(self):
         """A producer may remember it from the site's last disk."""
+        self.at_centre.ok("PUT", "/next-id", {"id": 500000})
         its_id = self.at_centre.register("orders-value", UNRELATED)
         self.start_site(partitions=1, registry=self.url)
         plain = [{"key": framed(its_id), "value": framed(number)} for number in (0, 77, 1 << 30)]

@@ -638,7 +638,7 @@ MUTANTS = [
     ),
     # The schema registry has a simulation of its own: plugins/schema_registry/tests/test_invariants.c.
     # A change is stored only at the offset at which it was checked.
-    (240, SCHEMAS_TOPIC, ".header_count = 1};", ".header_count = !MUTANT(240)};"),
+    (240, SCHEMAS_TOPIC, ".header_count = signs ? 2 : 1};", ".header_count = MUTANT(240) ? 0 : signs ? 2 : 1};"),
     # A response waits for a sync that began after its request.
     (
         241,

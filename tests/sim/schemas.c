@@ -36,10 +36,12 @@ static struct {
         const struct virtual_node *process;
         void *self;
     } registries[SIM_NODES_MAX];
-    uint32_t numbers;           /* of the schemas that were sent */
-    uint32_t meanings[IDS_MAX]; /* the number of each acknowledged id, or 0 */
-    bool is_deleted[IDS_MAX];   /* somebody has asked for that */
-    uint32_t highest_id;
+    uint32_t numbers; /* of the schemas that were sent */
+    struct {
+        uint32_t id, number;
+        bool is_deleted; /* somebody has asked for that */
+    } known[IDS_MAX];    /* the acknowledged schemas, and then zeros */
+    uint32_t known_count, highest_id;
 } world;
 
 /* A request to the registry or the broker of one node. That of a killed node never ends. */
@@ -87,11 +89,19 @@ static struct call *call_send(struct call *call)
 
 static void meaning_check(uint32_t id, uint32_t number)
 {
-    if (id == 0 || id >= IDS_MAX || (world.meanings[id] != 0 && world.meanings[id] != number)) {
-        sim_fail(world.sim, "the id %u meant schema %u, and now means schema %u", id,
-                 world.meanings[id % IDS_MAX], number);
+    uint32_t index = 0;
+    while (index < world.known_count && world.known[index].id != id) {
+        index++;
     }
-    world.meanings[id] = number;
+
+    uint32_t meaning = world.known[index].number;
+    if (id == 0 || index == IDS_MAX - 1 || (meaning != 0 && meaning != number)) {
+        sim_fail(world.sim, "the id %u meant schema %u, and now means schema %u", id, meaning,
+                 number);
+    }
+    world.known[index].id = id;
+    world.known[index].number = number;
+    world.known_count += index == world.known_count;
     world.highest_id = id > world.highest_id ? id : world.highest_id;
 }
 
@@ -195,14 +205,14 @@ static struct call *schema_look_up(const struct sim_node *node, uint32_t id)
 }
 
 /* The first call for an id is a soft deletion, and later ones are permanent. */
-static void schema_delete(const struct sim_node *node, uint32_t id)
+static void schema_delete(const struct sim_node *node, uint32_t index)
 {
     static const struct sti_http_field permanent = {"permanent", "true", 4};
-    struct call *call = subject_call(node, "DELETE", world.meanings[id]);
+    struct call *call = subject_call(node, "DELETE", world.known[index].number);
 
     call->http.parameters = &permanent;
-    call->http.parameter_count = world.is_deleted[id];
-    world.is_deleted[id] = true;
+    call->http.parameter_count = world.known[index].is_deleted;
+    world.known[index].is_deleted = true;
     (void)call_send(call);
 }
 
@@ -257,7 +267,7 @@ static void operator_run(struct sti_task *task)
         (void)sim_broker->delete_topic(broker, &call->change, &err);
     } else {
         call->row = (struct sti_list_offsets_row){
-            .struct_size = sizeof call->row, .topic = SIM_SCHEMAS, .offset = world.highest_id};
+            .struct_size = sizeof call->row, .topic = SIM_SCHEMAS, .offset = world.known_count};
         call->rows[0] = &call->row;
         call->deletion = (struct sti_list_offsets){.struct_size = sizeof call->deletion,
                                                    .row_count = 1,
@@ -280,15 +290,16 @@ static void act(struct sti_task *task)
     }
 
     const struct sim_node *node = &sim->nodes[sim_random(sim, (uint64_t)sim->node_count)];
-    uint32_t id = 1 + (uint32_t)sim_random(sim, world.highest_id + 1);
+    uint32_t index = (uint32_t)sim_random(sim, world.known_count + 1);
     uint64_t choice = world.highest_id == 0 ? 0 : sim_random(sim, 6);
 
     if (choice < 2) {
         (void)schema_register(node);
     } else if (choice == 2) {
-        (void)schema_look_up(node, id);
+        (void)schema_look_up(node, index < world.known_count ? world.known[index].id
+                                                             : world.highest_id + 1);
     } else if (choice == 3) {
-        schema_delete(node, id % 8 + 1); /* so that compaction removes the first records */
+        schema_delete(node, index % 8); /* so that compaction removes the first records */
     } else {
         (void)call_send(call_new(node, operator_run));
     }
@@ -360,8 +371,9 @@ void sim_schemas_check(struct sim *sim)
             sim_fail(sim, "node %d refuses a new schema with status %d", (int)node->id, status);
         }
 
-        for (uint32_t id = 1; id <= world.highest_id; id++) {
-            if (world.meanings[id] != 0 && !world.is_deleted[id] && status_of(node, id) != 200) {
+        for (uint32_t index = 0; index < world.known_count; index++) {
+            uint32_t id = world.known[index].id;
+            if (!world.known[index].is_deleted && status_of(node, id) != 200) {
                 sim_fail(sim, "node %d has lost the schema with the id %u", (int)node->id, id);
             }
         }

@@ -76,11 +76,21 @@ static inline bool sti_schema_is_possible(const struct sti_record *record, bool 
 /* The best subject that an id has, for the keys or the values of one topic. A later one is better. */
 enum sti_schema_owner {
     STI_OWNER_NONE,         /* the registry lacks the id */
-    STI_OWNER_OTHER,        /* that of another topic; or TOPIC-key for a value, and the reverse */
+    STI_OWNER_OTHER,        /* another topic's, a file name, TOPIC-key for a value, and so on */
     STI_OWNER_RECORD,       /* RECORD_NAME, which any topic may use */
     STI_OWNER_TOPIC_RECORD, /* TOPIC-RECORD_NAME */
     STI_OWNER_TOPIC         /* TOPIC-key for a key, TOPIC-value for a value */
 };
+
+/* True if a subject is named after a file, as those for references are. */
+static inline bool sti_schema_subject_is_file(const char *subject)
+{
+    const char *dot = strrchr(subject, '.');
+
+    return strchr(subject, '/') != NULL ||
+           (dot != NULL &&
+            (strcmp(dot, ".proto") == 0 || strcmp(dot, ".json") == 0 || strcmp(dot, ".avsc") == 0));
+}
 
 /* Raise `*owner` to what a subject is. @return true if that has changed it */
 static inline bool sti_schema_owner_add(enum sti_schema_owner *owner, const char *subject,
@@ -90,7 +100,10 @@ static inline bool sti_schema_owner_add(enum sti_schema_owner *owner, const char
     size_t len = strlen(topic);
     enum sti_schema_owner found = dash == NULL ? STI_OWNER_RECORD : STI_OWNER_OTHER;
 
-    if (dash != NULL && (size_t)(dash - subject) == len && memcmp(subject, topic, len) == 0) {
+    if (sti_schema_subject_is_file(subject)) {
+        found = STI_OWNER_OTHER;
+    } else if (dash != NULL && (size_t)(dash - subject) == len &&
+               memcmp(subject, topic, len) == 0) {
         if (strcmp(dash, is_key ? "-key" : "-value") == 0) {
             found = STI_OWNER_TOPIC;
         } else if (strcmp(dash, is_key ? "-value" : "-key") != 0) {
@@ -121,10 +134,17 @@ static inline enum sti_schema_verdict sti_schema_judge(const struct sti_schema_m
     }
 
     /* A GUID matches no data by chance, and no registry gives it to another schema. */
-    if (owner != STI_OWNER_OTHER || mark->id.has_guid) {
+    if (owner > STI_OWNER_RECORD || mark->id.has_guid) {
         return STI_SCHEMA_CERTAIN;
     }
-    return mark->is_declared || (fits && !mark->is_number) ? STI_SCHEMA_PROBABLE : STI_SCHEMA_RAW;
+
+    /* A record name says nothing about this topic, which may as well hold numbers. */
+    if (owner == STI_OWNER_RECORD && !mark->is_number) {
+        return STI_SCHEMA_CERTAIN;
+    }
+
+    bool is_likely = fits && (owner == STI_OWNER_RECORD || !mark->is_number);
+    return mark->is_declared || is_likely ? STI_SCHEMA_PROBABLE : STI_SCHEMA_RAW;
 }
 
 #endif /* STREAMIT_SCHEMA_VERDICT_H */

@@ -18,6 +18,10 @@ extern "C" {
 #define STI_SCHEMAS_MAJOR 1
 #define STI_SCHEMAS_MINOR 1
 
+/* An interface 1.0 without functions. A plugin provides it if it sends records to a cluster that
+ * outlives this node's disk. The node's registry then starts at a random id. Since ABI 1.6. */
+#define STI_SITE_ID "streamit.site"
+
 /* Who asks. A registry that has the node's rights applies them as in its REST API. Frozen. */
 struct sti_schema_caller {
     const char *principal, *peer, *listener; /* as in struct sti_gateway_access */
