@@ -52,12 +52,17 @@ for topic in greetings sensors forwarded totals posted; do
     expect $topic streamit topic create $topic --partitions 1 --if-not-exists
 done
 
+# A node with forwarder_kafka starts at a random ID.
+expect '"id":' http "$registry" POST /subjects/a/versions '{"schema": "\"int\""}'
+[[ $(http "$registry" GET /subjects/a/versions/1) =~ \"id\":([0-9]+) ]]
+id=${BASH_REMATCH[1]}
+
 # Protobuf needs the parser's program, and `streamit schema` a module of its own.
-expect '"id":1' http "$registry" POST /subjects/a/versions '{"schema": "\"int\""}'
-expect '"id":2' http "$registry" POST /subjects/b/versions '{"schemaType": "JSON", "schema": "{\"pattern\": \"a+\"}"}'
-expect '"id":3' http "$registry" POST /subjects/orders/versions \
+expect "\"id\":$((id + 1))" http "$registry" POST /subjects/b/versions \
+    '{"schemaType": "JSON", "schema": "{\"pattern\": \"a+\"}"}'
+expect "\"id\":$((id + 2))" http "$registry" POST /subjects/orders/versions \
     '{"schemaType": "PROTOBUF", "schema": "syntax = \"proto3\"; message Order {}"}'
-expect 'message Order' http "$registry" GET /schemas/ids/3
+expect 'message Order' http "$registry" GET "/schemas/ids/$((id + 2))"
 expect orders streamit schema list
 
 expect '"offset":' http "$records" POST /topics/greetings '"hello"'
@@ -70,9 +75,9 @@ expect '"key":"hall","value":"21.5"' http "$records" GET /topics/sensors/partiti
 expect 'own cluster, so sensors-0 waits' problems
 
 # The node needs serde.so and serde_worker to post a record with a schema as JSON.
-expect '"id":4' http "$registry" POST /subjects/totals-value/versions \
+expect "\"id\":$((id + 3))" http "$registry" POST /subjects/totals-value/versions \
     '{"schema": "{\"type\":\"record\",\"name\":\"T\",\"fields\":[{\"name\":\"total\",\"type\":\"int\"}]}"}'
 streamit produce totals <<< '{"total": 495}'
-expect '"value_schema_id":4' streamit consume totals --from beginning --until-end --format json
+expect "\"value_schema_id\":$((id + 3))" streamit consume totals --from beginning --until-end --format json
 expect '{"total":495}' streamit consume posted --from beginning --until-end
 echo "the plugins work"
