@@ -101,7 +101,7 @@ class Records(harness.TestCase):
         self.subjects = itertools.count()
 
     def register(self, text):
-        return self.api.register(f"s{next(self.subjects)}", text, schemaType="PROTOBUF")
+        return self.api.register(f"t-s{next(self.subjects)}", text, schemaType="PROTOBUF")
 
     def produce(self, lines, **more):
         data = "".join(f"{line if isinstance(line, str) else json.dumps(line)}\n" for line in lines)
