@@ -3,6 +3,9 @@
  *
  * PCRE2's own limit counts only backtracking, and starts again at each position of the text. So it
  * calls back before each item of the pattern, and the work since the last call is charged to the run.
+ *
+ * Backtracking needs memory for each repetition of a group. If a long text exhausts that, PCRE2's DFA
+ * matcher decides. It needs no such memory, but is slower, and has no back references.
  */
 #include <stdlib.h>
 #include <sys/param.h>
@@ -16,6 +19,7 @@
 enum {
     PATTERN_BYTES_MAX = 8192,
     HEAP_KIB_MAX = 16 << 10,
+    DFA_WORKSPACE_INTS = 256, /* for about 40 states at a time */
     MATCH_STEPS = 8,
     FOLDED_RANGE_STEPS = 1000000, /* PCRE2 looks up the other case of each character in it */
     CLASS_BYTES_PER_STEP = 16,    /* a class is a list, beyond the first 256 characters */
@@ -38,6 +42,7 @@ struct jsv_matcher {
     struct jsv_run *run;
     const struct jsv_pattern *pattern;
     size_t text_pos, pattern_pos; /* of the last item */
+    bool is_dfa;
 };
 
 /* ---- rewriting ------------------------------------------------------------------------------- */
@@ -238,10 +243,11 @@ static int on_item(pcre2_callout_block *block, void *arg)
 
     matcher->text_pos = pos;
     matcher->pattern_pos = item;
-    return jsv_spend(matcher->run, pattern->item_steps + bytes * pattern->weight / 2 +
-                                       skipped / SKIPPED_BYTES_PER_STEP)
-               ? 0
-               : PCRE2_ERROR_CALLOUT;
+
+    /* The DFA matcher copies no frames. */
+    size_t steps = bytes * pattern->weight / 2 +
+                   (matcher->is_dfa ? 0 : pattern->item_steps + skipped / SKIPPED_BYTES_PER_STEP);
+    return jsv_spend(matcher->run, MAX(steps, 1)) ? 0 : PCRE2_ERROR_CALLOUT;
 }
 
 static struct jsv_matcher *matcher_new(struct jsv_run *run)
@@ -275,11 +281,23 @@ bool jsv_pattern_matches(struct jsv_run *run, const struct jsv_pattern *pattern,
     run->matcher = matcher;
     matcher->pattern = pattern;
     matcher->text_pos = matcher->pattern_pos = 0;
+    matcher->is_dfa = false;
 
     int rc = pcre2_match(pattern->code, (PCRE2_SPTR)string->text, string->len, 0,
                          PCRE2_NO_UTF_CHECK, matcher->data, matcher->context);
-    return rc >= 0 || (rc != PCRE2_ERROR_NOMATCH &&
-                       jsv_halt(run, "a pattern needs too much backtracking for it"));
+    const char *limit = "a pattern needs too much backtracking for it";
+
+    if (rc == PCRE2_ERROR_HEAPLIMIT) {
+        int workspace[DFA_WORKSPACE_INTS];
+
+        limit = "a pattern needs more than 16 MiB of memory for it";
+        matcher->text_pos = 0;
+        matcher->is_dfa = true;
+        rc = pcre2_dfa_match(pattern->code, (PCRE2_SPTR)string->text, string->len, 0,
+                             PCRE2_NO_UTF_CHECK | PCRE2_DFA_SHORTEST, matcher->data,
+                             matcher->context, workspace, DFA_WORKSPACE_INTS);
+    }
+    return rc >= 0 || (rc != PCRE2_ERROR_NOMATCH && jsv_halt(run, limit));
 }
 
 void jsv_matcher_free(struct jsv_matcher *matcher)

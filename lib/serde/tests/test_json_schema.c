@@ -241,9 +241,30 @@ static void test_hostile_input_meets_a_limit(void **state)
     free(numbers);
 }
 
+static void test_a_repeated_group_matches_the_largest_value(void **state)
+{
+    static const char *const schemas[] = {
+        "{'pattern':'^(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?$'}",
+        "{'pattern':'^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/]{4}|[A-Za-z0-9+/]{3}=|[A-Za-z0-9+/"
+        "]{2}==)$'}"};
+    static char value[(2 << 20) - 1];
+    (void)state;
+
+    memset(value, 'A', sizeof value - 1);
+    value[0] = value[sizeof value - 2] = '\'';
+    for (size_t i = 0; i < COUNT_OF(schemas); i++) {
+        assert_verdict(schemas[i], value, NULL);
+    }
+    assert_verdict("{'pattern':'^(A*A){4}B(?:A{4})*$'}", value, "cannot be validated");
+
+    value[sizeof value - 3] = '!';
+    assert_verdict(schemas[0], value, "it must match");
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_a_repeated_group_matches_the_largest_value),
         cmocka_unit_test(test_scalars_are_checked_exactly),
         cmocka_unit_test(test_formats_count_up_to_draft_7),
         cmocka_unit_test(test_an_error_names_the_field),
