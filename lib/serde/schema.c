@@ -14,7 +14,6 @@ struct parsed_schema {
     struct writer_schema *avro;
     struct proto_schema *protobuf;
     struct json_schema *json;
-    json_t *json_text; /* of a JSON Schema */
 };
 
 static const struct parsed_schema *parsed_of(const struct serde_schema *schema)
@@ -27,7 +26,6 @@ static void schema_free(struct serde_schema *schema)
     writer_schema_free(parsed_of(schema)->avro);
     proto_schema_free(parsed_of(schema)->protobuf);
     json_schema_free(parsed_of(schema)->json);
-    json_decref(parsed_of(schema)->json_text);
     free(schema);
 }
 
@@ -108,7 +106,7 @@ static void schema_fields(const struct serde_schema *schema, struct serde_field 
     } else if (parsed->protobuf != NULL) {
         fields_of_protobuf(parsed->protobuf, fields, count);
     } else {
-        fields_of_json_schema(parsed->json_text, fields, count);
+        fields_of_json_schema(parsed->json, fields, count);
     }
 }
 
@@ -138,8 +136,6 @@ int serde_schema_new(const char *type, const json_t *texts, struct serde_schema 
         schema->type = "JSON";
         parsed->json = json_schema_new(json_array_get(texts, count - 1),
                                        json_array_get(texts, count - 2), &bytes);
-        parsed->json_text = json_copy(json_array_get(texts, count - 1));
-        bytes += json_string_length(parsed->json_text);
     } else if (strcmp(type, "AVRO") != 0 && strcmp(type, "PROTOBUF") != 0) {
         rc = sti_err_set(err, STI_E_INVALID_ARGUMENT, "unknown schema type %.40s", type);
     } else if (count == 0) {

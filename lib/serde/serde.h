@@ -133,13 +133,13 @@ struct serde_part {
     /* On the first key and the first value of a topic that are decoded, but only probably have that
      * schema: a sentence for the user. Otherwise NULL. */
     const char *warning;
+    struct serde_schema *schema; /* the last one that was found; if `format` is set, its own */
 
     /* Private. */
     bool is_loaded, has_warned;
     enum sti_schema_owner owner; /* of `schema` */
     struct buffer json;
-    struct serde_schema *schema; /* the last one that was found, and its id */
-    struct sti_schema_id schema_id;
+    struct sti_schema_id schema_id; /* of `schema` */
 };
 
 /* Set the options, and zero the rest. */

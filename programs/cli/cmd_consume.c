@@ -378,8 +378,9 @@ static const struct cli_option consume_options[] = {
      "topics that are new to the group"},
     {"exec", "COMMAND", OPT_EXEC,
      "with --group: run this shell command for each batch, with the records as its standard input. "
-     "The batch is committed if the command reads all of it and exits with status 0. Otherwise "
-     "consume fails, and the group reads the batch again"},
+     "The batch is committed if the command exits with status 0 and leaves no input in the pipe, "
+     "even if it has only read ahead, as head does. Otherwise consume fails, and the group reads "
+     "the batch again"},
     {"batch-bytes", "B", OPT_BATCH_BYTES,
      "with --exec: limit of a batch; a larger record goes alone (default 1M)"},
     {"batch-records", "N", OPT_BATCH_RECORDS,

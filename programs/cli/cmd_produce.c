@@ -290,6 +290,31 @@ static int partition_check(const struct produce *p, int64_t partition, struct st
                                            p->topic, count, count == 1 ? "" : "s", (int)partition);
 }
 
+/* Warn of the columns of a CSV file that were not checked, and of the rows that were not sent. */
+static void csv_review(const struct csv_input *csv)
+{
+    const char *first = NULL;
+    size_t unknown = 0;
+
+    for (size_t i = 0; i < csv->column_count; i++) {
+        const struct serde_field *column = &csv->columns[i];
+        if (column->is_unknown && column->name[0] != '\0' && unknown++ == 0) {
+            first = column->name;
+        }
+    }
+
+    if (unknown > 0) {
+        char more[40];
+        (void)snprintf(more, sizeof more, " and %zu more", unknown - 1);
+        cli_line(stderr, "warning: the schema lacks the column \"%.60s\"%s: such cells are strings",
+                 first, unknown > 1 ? more : "");
+    }
+    if (csv->empty_row_count > 0) {
+        cli_line(stderr, "warning: skipped %llu row%s with only empty cells",
+                 (unsigned long long)csv->empty_row_count, csv->empty_row_count == 1 ? "" : "s");
+    }
+}
+
 static void produce_input(struct produce *p)
 {
     struct input input;
@@ -339,6 +364,7 @@ static void produce_input(struct produce *p)
                 (unsigned long long)input.empty_lines, input.empty_lines == 1 ? "" : "s");
     }
 
+    csv_review(&input.csv);
     if (rc != STI_OK && rc != STI_E_END && !cli_interrupted) {
         failed(p, rc, &err, 1);
     }
@@ -933,15 +959,13 @@ const struct cli_command cli_produce = {
     "Compressed files, Avro containers, indented JSON, and CSV with a line break in a cell are not "
     "read as lines: the error names the command that loads them.\n"
     "A cell of CSV is a string, unless the schema gives its column another type. With a schema, an "
-    "empty cell is null if that is allowed, else an empty string or the field's default. Empty "
-    "rows "
-    "are skipped.\n"
+    "empty cell is null if that is allowed, else an empty string or the field's default. An "
+    "optional property of a JSON Schema is left out. Empty rows are skipped.\n"
     "If the registry has the subject TOPIC-value or TOPIC-key, that part must be JSON, and is\n"
     "encoded with it. The command fails if it cannot ask the registry. It also fails if there is "
     "no such subject, but the topic's newest records have a schema.\n"
     "Protobuf uses the first message of the schema. With --format json, \"value_message\" and "
-    "\"key_message\" name another one, as `consume` does. JSON is not validated against a JSON "
-    "Schema.\n"
+    "\"key_message\" name another one, as `consume` does.\n"
     "The command stops at the first record that fails, or when records wait for --timeout-ms and\n"
     "none is acknowledged.\n"
     "A summary follows on standard error; with --json it is the last line of standard output.\n\n"

@@ -44,6 +44,7 @@ struct consume {
     pthread_mutex_t mu;      /* protects standard output and the fields below */
     uint64_t taken;          /* records counted against --count */
     json_t *matches; /* the partitions that are read because of a pattern, as TOPIC/PARTITION */
+    json_t *starts;  /* of a group with a filter: the first offset read, by TOPIC --partition N */
     uint64_t records, bytes;
     uint64_t first_us, last_us;
     struct histogram latency_us;
@@ -135,6 +136,10 @@ void reader_commit(struct reader *r);
 int reader_subscribe(struct reader *r, struct sti_err *err);
 /* Commit after an empty poll, and check whether --until-end is reached. */
 void reader_idle(struct reader *r);
+/* Note where a group with a filter has begun to read the partition of these records. */
+void consume_note_start(struct consume *c, const struct sti_records *records);
+/* Say how the group gets the records again that a mistaken filter has passed over. */
+void consume_warn_of_commits(const struct consume *c);
 /* Note the topics in which --until-end may find nothing, because they are new to the group. */
 void consume_note_new_topics(struct consume *c);
 /* Only the read shows where the group has started: in a topic that was deleted and created again,

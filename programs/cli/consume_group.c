@@ -236,6 +236,42 @@ void reader_idle(struct reader *r)
     }
 }
 
+/* ---- records that a filter has passed over --------------------------------------------------- */
+
+void consume_note_start(struct consume *c, const struct sti_records *records)
+{
+    char place[320];
+
+    (void)snprintf(place, sizeof place, "%s --partition %d", records->topic, records->partition);
+    pthread_mutex_lock(&c->mu);
+    c->starts = c->starts != NULL ? c->starts : xcheck(json_object());
+    if (json_object_get(c->starts, place) == NULL &&
+        json_object_set_new(c->starts, place, json_integer(records->records[0].offset)) != 0) {
+        xalloc_fail();
+    }
+    pthread_mutex_unlock(&c->mu);
+}
+
+void consume_warn_of_commits(const struct consume *c)
+{
+    const char *group = c->selection.common.group, *place;
+    json_t *offset;
+
+    if (c->starts == NULL) {
+        return;
+    }
+
+    cli_line(stderr,
+             "warning: group %s has also committed the records that did not match. To read all "
+             "records of this run again, use:",
+             group);
+    json_object_foreach(c->starts, place, offset)
+    {
+        cli_line(stderr, "  `streamit group reset %s --topic %s --to %lld`", group, place,
+                 (long long)json_integer_value(offset));
+    }
+}
+
 /* ---- topics that are new to the group -------------------------------------------------------- */
 
 /* @param group  NULL: it does not exist */

@@ -252,7 +252,10 @@ int consume_run(struct consume *c)
 
     free(readers);
     cli_progress_stop(progress);
-    cli_filter_review(c->filter);
+    if (cli_filter_review(c->filter)) {
+        consume_warn_of_commits(c);
+    }
+    json_decref(c->starts);
     csv_output_review(c->csv);
     consume_warn_of_new_topics(c);
     if (c->pipe_closed && c->selection.common.group != NULL) {

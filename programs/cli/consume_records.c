@@ -347,6 +347,10 @@ void reader_handle(struct reader *r, const struct sti_records *records)
         c->seems_new[source - c->selection.sources] = false;
     }
 
+    if (c->filter != NULL && c->selection.common.group != NULL && count > 0) {
+        consume_note_start(c, records);
+    }
+
     serde_reader_set_topic(&r->shown, records->topic);
 
     /* One poll can fill many batches. If they take long, a rebalance must not wait for all. */

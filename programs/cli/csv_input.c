@@ -7,6 +7,7 @@
 #include <sys/param.h>
 
 #include "csv_mark.h"
+#include "field_path.h"
 #include "lib/base/xalloc.h"
 #include "lib/serde/json_out.h"
 #include "streamit/text.h"
@@ -25,6 +26,7 @@ void csv_input_fini(struct csv_input *in)
     free(in->labels.data);
     free(in->label_starts);
     free(in->json.data);
+    free(in->key.data);
     jtree_fini(&in->tree);
     csv_row_fini(&in->row);
 }
@@ -81,12 +83,9 @@ static int dialect_choose(struct csv_input *in, const char *line, size_t len, st
 {
     char *separator = &in->options.separator, found[5];
 
-    /* Excel takes the separator from a line such as sep=; */
-    bool names_separator = len == 5 && strncasecmp(line, "sep=", 4) == 0;
-    if (names_separator && *separator == '\0' && line[4] != '"') {
-        *separator = line[4];
-    }
-    if (names_separator || len == 0) {
+    char named = csv_separator_named(line, len);
+    if (named != '\0' || len == 0) {
+        *separator = *separator != '\0' ? *separator : named;
         return STI_E_WOULD_BLOCK;
     }
 
@@ -134,6 +133,21 @@ static int column_add(struct csv_input *in, struct csv_cell cell, json_t *seen, 
     return STI_OK;
 }
 
+/* Refuse a column that a JSON Schema would let pass unchecked, beside the property that was meant. */
+static int column_check(const struct serde_field *column, struct sti_err *err)
+{
+    if (column->similar == NULL) {
+        return STI_OK;
+    }
+
+    bool is_part = strlen(column->name) > strlen(column->similar);
+    return sti_err_set(
+        err, STI_E_INVALID_ARGUMENT, "the column \"%.60s\" %s the schema's \"%.*s\": %s",
+        column->name, is_part ? "is a part of" : "differs only by case from", SHOWN_MAX,
+        column->similar,
+        is_part ? "use one column of that name, with JSON in its cells" : "rename it");
+}
+
 static int columns_set(struct csv_input *in, const struct csv_row *names, struct sti_err *err)
 {
     if (names->count > CSV_CELLS_MAX) {
@@ -163,6 +177,9 @@ static int columns_set(struct csv_input *in, const struct csv_row *names, struct
 
     if (rc == STI_OK && in->schema != NULL) {
         in->schema->codec->fields(in->schema, in->columns, in->column_count);
+    }
+    for (size_t i = 0; rc == STI_OK && i < in->column_count; i++) {
+        rc = column_check(&in->columns[i], err);
     }
     return rc;
 }
@@ -293,11 +310,40 @@ static int number_cell_put(struct csv_input *in, struct csv_cell cell, struct st
     return STI_OK;
 }
 
+static bool has_exponent(struct csv_cell cell)
+{
+    return memchr(cell.text, 'E', cell.len) != NULL || memchr(cell.text, 'e', cell.len) != NULL;
+}
+
+/* Refuse a number that would fit a column of whole numbers, but is not what its author has meant. */
+static int whole_number_check(const struct serde_field *column, struct csv_cell cell,
+                              struct sti_err *err)
+{
+    int shown = (int)MIN(cell.len, SHOWN_MAX);
+    struct number number;
+
+    if (has_exponent(cell)) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "%.*s has an exponent, so a spreadsheet has probably cut its digits: "
+                           "export the column as text",
+                           shown, cell.text);
+    }
+    if (column->time_digits > 0 && number_parse(cell.text, cell.len, &number) && number.count > 0 &&
+        (int64_t)number.count + number.exponent < column->time_digits) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "%.*s would be a time near 1970. It may be a date, a spreadsheet's day "
+                           "number or in another unit: write it as 2026-12-18T10:00:00Z",
+                           shown, cell.text);
+    }
+    return STI_OK;
+}
+
 /* Write a cell that is not empty. If it has none of the types, the encoder refuses its string. */
-static int cell_put(struct csv_input *in, struct csv_cell cell, unsigned accepts,
-                    struct sti_err *err)
+static int cell_put(struct csv_input *in, const struct serde_field *column, struct csv_cell cell,
+                    unsigned accepts, struct sti_err *err)
 {
     unsigned types = accepts & ~(unsigned)ACCEPTS_NULL;
+    bool is_whole = (types & ACCEPTS_FRACTION) == 0;
     struct csv_cell word = (types & ACCEPTS_TEXT) != 0 ? cell : cell_trim(cell);
 
     if (types != ACCEPTS_TEXT && word.len > 0) {
@@ -308,10 +354,15 @@ static int cell_put(struct csv_input *in, struct csv_cell cell, unsigned accepts
             return STI_OK;
         }
         if ((types & (ACCEPTS_NUMBER | ACCEPTS_TEXT | ACCEPTS_WORD)) == ACCEPTS_NUMBER) {
-            return number_cell_put(in, word, err);
+            int rc = number_cell_put(in, word, err);
+            return rc == STI_OK && is_whole ? whole_number_check(column, word, err) : rc;
         }
-        if ((types & ACCEPTS_NUMBER) != 0 && literal_put(in, word, JNODE_NUMBER, JNODE_NUMBER)) {
-            return STI_OK;
+
+        /* Where a text is possible, 12e4 is rather an ID than a whole number. */
+        bool is_id = is_whole && (types & ACCEPTS_TEXT) != 0 && has_exponent(word);
+        if ((types & ACCEPTS_NUMBER) != 0 && !is_id &&
+            literal_put(in, word, JNODE_NUMBER, JNODE_NUMBER)) {
+            return is_whole ? whole_number_check(column, word, err) : STI_OK;
         }
     }
     return json_put_string(&in->json, word.text, word.len) ? STI_OK : not_utf8(err);
@@ -361,6 +412,32 @@ static bool plain_members_put(struct csv_input *in)
     return true;
 }
 
+/* A title has only one cell with text. */
+static int unnamed_refuse(const struct csv_input *in, size_t index, struct sti_err *err)
+{
+    size_t named = 0;
+
+    for (size_t i = 0; i < in->column_count; i++) {
+        named += in->columns[i].name[0] != '\0';
+    }
+    return sti_err_set(err, STI_E_INVALID_ARGUMENT, "column %zu has no name in the header. %s",
+                       index + 1,
+                       index == 0  ? "Add one, or in pandas leave the index out with index=False"
+                       : named > 1 ? "Add one"
+                                   : TITLE_ADVICE);
+}
+
+/* Make the key of the JSON that was written from `pos` on, so that 007 and 7.0 are one key. */
+static void key_put(struct csv_input *in, size_t pos)
+{
+    const struct jnode *json =
+        jtree_parse(&in->tree, in->json.data + pos, in->json.len - pos, JTREE_LENIENT);
+
+    if (json != NULL) {
+        field_key_put(&in->key, json);
+    }
+}
+
 static int member_put(struct csv_input *in, size_t index, struct sti_err *err)
 {
     const struct serde_field *column = &in->columns[index];
@@ -368,10 +445,10 @@ static int member_put(struct csv_input *in, size_t index, struct sti_err *err)
 
     /* Some programs end each row with a separator. */
     if (column->name[0] == '\0') {
-        return cell.len == 0
-                   ? STI_OK
-                   : sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                                 "column %zu has no name in the header. " TITLE_ADVICE, index + 1);
+        return cell.len == 0 ? STI_OK : unnamed_refuse(in, index, err);
+    }
+    if (cell.text == NULL && column->is_optional) {
+        return STI_OK;
     }
 
     bool is_null = in->null_value != NULL && cell_is(cell, in->null_value);
@@ -393,7 +470,11 @@ static int member_put(struct csv_input *in, size_t index, struct sti_err *err)
         return STI_OK;
     }
 
-    int rc = cell_put(in, cell_unmark(in, cell), accepts, err);
+    size_t pos = in->json.len;
+    int rc = cell_put(in, column, cell_unmark(in, cell), accepts, err);
+    if (rc == STI_OK && index == in->key_index && in->schema != NULL && !in->json.failed) {
+        key_put(in, pos);
+    }
     return rc == STI_OK ? rc : sti_err_wrap(err, rc, "column %.*s", SHOWN_MAX, column->name);
 }
 
@@ -436,13 +517,13 @@ static int row_put(struct csv_input *in, struct csv_record *out, struct sti_err 
     }
 
     int rc = STI_OK;
-    in->json.len = 0;
+    in->json.len = in->key.len = 0;
     bool is_written = plain_members_put(in);
     for (size_t i = 0; !is_written && rc == STI_OK && i < in->column_count; i++) {
         rc = member_put(in, i, err);
     }
     json_put(&in->json, in->json.len > 0 ? "}" : "{}");
-    if (in->json.failed) {
+    if (in->json.failed || in->key.failed) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
     in->json.data[0] = '{'; /* in place of the first comma */
@@ -455,6 +536,9 @@ static int row_put(struct csv_input *in, struct csv_record *out, struct sti_err 
     out->key = cell_unmark(in, in->row.cells[in->key_index]);
     if (out->key.len == 0 || (in->null_value != NULL && cell_is(out->key, in->null_value))) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "--key-field: the cell has no value");
+    }
+    if (in->key.len > 0) {
+        out->key = (struct csv_cell){(const char *)in->key.data, in->key.len};
     }
     return STI_OK;
 }
@@ -493,7 +577,10 @@ static int row_extend(struct csv_input *in, const struct lines *lines, const cha
             "quotes, and each quote in it doubled",
             (unsigned long long)in->row_line);
     }
-    return in->row.is_open || row_is_empty(&in->row) ? STI_E_WOULD_BLOCK : STI_OK;
+
+    bool is_empty = !in->row.is_open && row_is_empty(&in->row);
+    in->empty_row_count += is_empty && in->row.count > 1;
+    return in->row.is_open || is_empty ? STI_E_WOULD_BLOCK : STI_OK;
 }
 
 int csv_input_add(struct csv_input *in, const struct lines *lines, const char *line, size_t len,

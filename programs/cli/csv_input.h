@@ -35,7 +35,9 @@ struct csv_input {
     struct buffer labels; /* ,"name": for each column */
     size_t *label_starts; /* one more than there are columns */
     struct buffer json;
-    struct jtree tree; /* of a cell with an object or array */
+    struct buffer key;        /* as the schema types it; empty without a schema */
+    uint64_t empty_row_count; /* skipped rows that had only separators */
+    struct jtree tree;        /* of a cell */
 };
 
 /* A row. Its bytes are borrowed until the next line. */

@@ -4,12 +4,16 @@
  */
 #include "csv_output.h"
 
+#include <ctype.h>
 #include <stdlib.h>
 
 #include "csv_mark.h"
 #include "csv_row.h"
 #include "field_path.h"
 #include "lib/base/xalloc.h"
+#include "lib/serde/fields.h"
+
+enum { SPREADSHEET_DIGITS = 15, DOUBLE_DIGITS = 17 };
 
 struct column {
     char *name;
@@ -17,7 +21,9 @@ struct column {
     struct cli_format *pattern; /* of a placeholder or header; NULL: the rest applies */
     enum expression_subject part;
     const char *path; /* NULL: the whole part */
+    bool is_number;   /* the placeholder gives one */
     atomic_bool was_found;
+    atomic_bool met_array, met_protobuf; /* in a record without the field */
 };
 
 struct csv_output {
@@ -48,6 +54,7 @@ static bool column_parse(const struct cli *cli, struct column *column)
     for (size_t i = 0; i < sizeof placeholders / sizeof *placeholders; i++) {
         if (strcmp(name, placeholders[i][0]) == 0) {
             column->heading = placeholders[i][1];
+            column->is_number = strchr("poT", name[1]) != NULL;
             column->pattern = cli_format_parse(cli, name, "", false);
             return true;
         }
@@ -129,14 +136,29 @@ void csv_output_free(struct csv_output *csv)
     free(csv);
 }
 
+static void absence_explain(const struct column *column)
+{
+    char hint[256] = "A record's own topic, partition, offset and time are %t, %p, %o and %d";
+
+    if (column->met_array) {
+        (void)snprintf(hint, sizeof hint, "An array needs an index, as in items.0.price");
+    } else if (column->met_protobuf && strchr(column->path, '_') != NULL) {
+        size_t len = (size_t)snprintf(hint, sizeof hint, "Use Protobuf's JSON names, such as ");
+        for (const char *at = column->name; *at != '\0' && len + 1 < sizeof hint; at++) {
+            bool begins_word = at > column->name && at[-1] == '_';
+            hint[len] = begins_word ? (char)toupper((unsigned char)*at) : *at;
+            len += *at != '_';
+        }
+        hint[len] = '\0';
+    }
+    cli_line(stderr, "warning: --columns: no record has the field \"%s\". %s", column->name, hint);
+}
+
 void csv_output_review(const struct csv_output *csv)
 {
     for (size_t i = 0; csv != NULL && csv->has_rows && i < csv->count; i++) {
         if (csv->columns[i].path != NULL && !csv->columns[i].was_found) {
-            cli_line(stderr,
-                     "warning: --columns: no record has the field \"%s\". A record's own topic, "
-                     "partition, offset and time are %%t, %%p, %%o and %%d",
-                     csv->columns[i].name);
+            absence_explain(&csv->columns[i]);
         }
     }
 }
@@ -159,10 +181,41 @@ static void text_put(const struct csv_output *csv, struct csv_line *line, const 
     csv_cell_put(&line->text, csv->separator, is_marked ? CSV_MARK : '\0', text, len);
 }
 
+/* A number stays one, unless a spreadsheet would lose more of it than the last digits of a double. */
+static void number_put(const struct csv_output *csv, struct csv_line *line, const void *text,
+                       size_t len)
+{
+    struct number number;
+
+    if (!number_parse(text, len, &number) ||
+        number.count > (number.is_plain ? SPREADSHEET_DIGITS : DOUBLE_DIGITS)) {
+        text_put(csv, line, text, len);
+    } else {
+        csv_cell_put(&line->text, csv->separator, '\0', text, len);
+    }
+}
+
+/* True if a string is a number in the schema, as a decimal is. */
+static bool is_declared_number(const struct column *column, const struct serde_part *part,
+                               const struct jnode *string)
+{
+    struct serde_field field = {.name = column->path};
+
+    if (number_parse(string->text, string->len, &(struct number){0}) && column->path != NULL &&
+        part->format != NULL && part->message == NULL && strcmp(part->format, "JSON") != 0) {
+        part->schema->codec->fields(part->schema, &field, 1);
+    }
+    return (field.accepts & (ACCEPTS_NUMBER | ACCEPTS_TEXT)) == ACCEPTS_NUMBER;
+}
+
 static void json_cell_put(const struct csv_output *csv, struct csv_line *line,
+                          const struct column *column, const struct serde_part *part,
                           const struct jnode *json)
 {
-    if (jnode_is(json, JNODE_STRING)) {
+    if (jnode_is(json, JNODE_NUMBER) ||
+        (jnode_is(json, JNODE_STRING) && is_declared_number(column, part, json))) {
+        number_put(csv, line, json->text, json->len);
+    } else if (jnode_is(json, JNODE_STRING)) {
         text_put(csv, line, json->text, json->len);
     } else if (json != NULL && json->kind != JNODE_NULL) {
         line->cell.len = 0;
@@ -210,12 +263,16 @@ static int part_cell_put(const struct csv_output *csv, struct csv_line *line, st
                            name, part->err.code != STI_OK ? part->err.msg : "it is not JSON", name);
     }
 
-    const struct jnode *json =
-        column->path != NULL ? field_path_find(parsed->json, column->path) : parsed->json;
-    if (json != NULL && !column->was_found) {
-        column->was_found = true;
+    bool lacks_index = false;
+    const struct jnode *json = column->path != NULL
+                                   ? field_path_find(parsed->json, column->path, &lacks_index)
+                                   : parsed->json;
+    if (!column->was_found) {
+        column->was_found |= json != NULL;
+        column->met_array |= lacks_index;
+        column->met_protobuf |= part->format != NULL && part->schema->is_protobuf;
     }
-    json_cell_put(csv, line, json);
+    json_cell_put(csv, line, column, part, json);
     return STI_OK;
 }
 
@@ -232,7 +289,8 @@ int csv_output_row(struct csv_output *csv, struct csv_line *line, const char *to
             line->cell.len = 0;
             (void)cli_format_record(column->pattern, &line->cell, topic, partition, reader, NULL);
             if (line->cell.len > 0) {
-                text_put(csv, line, line->cell.data, line->cell.len);
+                (column->is_number ? number_put : text_put)(csv, line, line->cell.data,
+                                                            line->cell.len);
             }
             continue;
         }

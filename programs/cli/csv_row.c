@@ -3,6 +3,7 @@
 
 #include <csv.h>
 #include <string.h>
+#include <strings.h>
 #include <sys/param.h>
 
 #include "lib/base/xalloc.h"
@@ -22,6 +23,11 @@ void csv_separators_find(const char *line, size_t len, char out[static 5])
             out[strlen(out)] = line[i];
         }
     }
+}
+
+char csv_separator_named(const char *line, size_t len)
+{
+    return len == 5 && strncasecmp(line, "sep=", 4) == 0 && line[4] != '"' ? line[4] : '\0';
 }
 
 static int is_never_space(unsigned char byte)

@@ -32,6 +32,8 @@ struct csv_row {
 
 /* Write the usual separators that a line has outside of quotes as a string. */
 void csv_separators_find(const char *line, size_t len, char out[static 5]);
+/* Get the separator that a first line such as sep=; names for Excel. @return 0 for any other line */
+char csv_separator_named(const char *line, size_t len);
 
 /* @param is_padded  spaces around a cell are no part of it */
 void csv_row_init(struct csv_row *row, char separator, bool is_padded);

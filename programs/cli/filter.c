@@ -63,19 +63,24 @@ bool cli_filter_matches(struct cli_filter *filter, struct serde_reader *reader,
 
 static void warning_print(void *arg, const char *warning)
 {
-    (void)arg;
+    bool *has_warned = arg;
+
+    *has_warned = true;
     cli_line(stderr, "warning: --filter: %s", warning);
 }
 
-void cli_filter_review(const struct cli_filter *filter)
+bool cli_filter_review(const struct cli_filter *filter)
 {
     if (filter == NULL) {
-        return;
+        return false;
     }
 
     unsigned long long unread = filter->unread[false] + filter->unread[true];
     if (unread > 1) {
         cli_line(stderr, "warning: --filter could not read %llu records", unread);
     }
-    serde_filter_review(filter->trees, warning_print, NULL);
+
+    bool has_warned = false;
+    serde_filter_review(filter->trees, warning_print, &has_warned);
+    return has_warned;
 }

@@ -16,7 +16,8 @@ void cli_filter_free(struct cli_filter *filter);
  * cannot read, and counts them all. @thread any */
 bool cli_filter_matches(struct cli_filter *filter, struct serde_reader *reader,
                         const struct sti_records *from, struct serde_miss *out);
-/* Warn of what was not read, and of conditions that could not match. Call it after the last record. */
-void cli_filter_review(const struct cli_filter *filter);
+/* Warn of what was not read, and of conditions that could not match. Call it after the last record.
+ * @return true if there was such a condition */
+bool cli_filter_review(const struct cli_filter *filter);
 
 #endif /* STREAMIT_CLI_FILTER_H */

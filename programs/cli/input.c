@@ -64,7 +64,6 @@ void input_close(struct input *in)
     free(in->key.data);
     jtree_fini(&in->tree);
     csv_input_fini(&in->csv);
-    not_lines_fini(&in->not_lines);
     lines_close(&in->lines);
 }
 
@@ -211,7 +210,7 @@ static int text_parts(struct input *in, struct sti_producer_record *record, stru
     return rc;
 }
 
-/* Take the key from a field of the value. A string loses its quotes, and anything else stays JSON. */
+/* Take the key from a field of the value. */
 static int key_of_field(struct input *in, struct sti_producer_record *record, struct sti_err *err)
 {
     const char *text = record->value, *path = in->options->key_field;
@@ -226,18 +225,14 @@ static int key_of_field(struct input *in, struct sti_producer_record *record, st
                            refusal != NULL ? refusal : in->tree.error);
     }
 
-    const struct jnode *field = field_path_find(json, path);
+    const struct jnode *field = field_path_find(json, path, NULL);
     if (field == NULL || field->kind == JNODE_NULL) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "--key-field: \"%.60s\" is %s", path,
                            field == NULL ? "missing" : "null");
     }
 
     in->key.len = 0;
-    if (field->kind == JNODE_STRING) {
-        buffer_put(&in->key, field->text, field->len);
-    } else {
-        jnode_put(&in->key, field);
-    }
+    field_key_put(&in->key, field);
 
     record->key = in->key.len > 0 ? (const void *)in->key.data : "";
     record->key_len = in->key.len;

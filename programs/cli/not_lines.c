@@ -3,7 +3,13 @@
 
 #include <string.h>
 
+#include "csv_row.h"
 #include "streamit/text.h"
+
+enum {
+    ROWS_PER_MISFIT = 10,    /* a table has no more rows with another number of cells */
+    DOUBTFUL_LINES_MAX = 100 /* a quote that stays open for longer is a stray one */
+};
 
 #define MARK(text)    text, sizeof text - 1
 #define PIPE(command) "use `" command " | streamit produce TOPIC`"
@@ -75,43 +81,122 @@ static int json_check(const char *line, size_t len, struct sti_err *err)
         is_array ? "array" : "object", is_array ? PIPE("jq -c '.[]' FILE") : PIPE("jq -c . FILE"));
 }
 
-/* Begin to watch a file if its first line may be a header. Prose has a space after a comma. */
-static bool csv_begin(struct not_lines *state, const char *line, size_t len)
+/* True for a line that is rather from a log or from prose than the names of columns. */
+static bool is_sentence(const char *line, size_t len)
+{
+    return memchr("0123456789[", line[0], 11) != NULL || memchr(line, ':', len) != NULL ||
+           memchr(".!", line[len - 1], 2) != NULL;
+}
+
+/* Count the cells of a line. Unlike csv_row_add, this allows a quote within a cell, as in 5" pipe.
+ * @return false if text follows a closing quote */
+static bool cells_count(struct not_lines *state, const char *at, const char *end)
+{
+    for (;; at++) {
+        if (!state->is_open) {
+            state->cell_count++;
+            at = pass(at, end, " ");
+            state->is_open = at < end && *at == '"';
+            at += state->is_open;
+        }
+
+        bool is_quoted = state->is_open;
+        while (state->is_open) {
+            at = memchr(at, '"', (size_t)(end - at));
+            if (at == NULL) {
+                return true;
+            }
+            state->is_open = ++at < end && *at == '"';
+            at = state->is_open ? at + 1 : pass(at, end, " ");
+        }
+
+        /* The first cell of the header had a line break, and has hidden the separator. */
+        if (is_quoted && state->separator == '\0' && end - at > 1 && at[1] != ' ' &&
+            memchr(",;\t|", *at, 4) != NULL) {
+            state->separator = *at;
+        }
+
+        const char *next = memchr(at, state->separator, (size_t)(end - at));
+        size_t len = (size_t)((next != NULL ? next : end) - at);
+        if (is_quoted && len > 0) {
+            return false;
+        }
+        state->is_doubtful |= memchr(at, '"', len) != NULL;
+        if (next == NULL) {
+            return true;
+        }
+        at = next;
+    }
+}
+
+static int csv_refuse(struct sti_err *err)
+{
+    return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                       "this CSV row has a line break in quotes: use --format csv. "
+                       "--delimiter '\\n' sends each line as it is");
+}
+
+/* Go on to watch a file if it may begin with a header. */
+static int header_check(struct not_lines *state, const char *line, size_t len, struct sti_err *err)
 {
     char found[5];
 
-    csv_separators_find(line, len, found);
-    if (!state->refuses_csv || found[0] == '\0' ||
-        (memchr(line, '"', len) == NULL && memmem(line, len, (char[]){found[0], ' '}, 2) != NULL)) {
-        return false;
+    if (state->line_count == 0 && state->separator == '\0') {
+        state->separator = csv_separator_named(line, len);
+        if (state->separator != '\0') {
+            return STI_OK;
+        }
+        csv_separators_find(line, len, found);
+        state->separator = found[0];
     }
 
-    csv_row_init(&state->row, found[0], false);
-    return true;
-}
-
-static int csv_check(struct not_lines *state, const char *line, size_t len, struct sti_err *err)
-{
-    struct csv_row *row = &state->row;
-    if (!csv_row_add(row, line, len, "\n")) {
+    if (!cells_count(state, line, line + len) || state->is_doubtful ||
+        ++state->line_count > DOUBTFUL_LINES_MAX) {
         return STI_E_END;
     }
 
-    if (state->column_count == 0) {
-        state->column_count = row->count + row->is_open;
+    /* Prose has a space after a comma. */
+    bool is_padded = memmem(line, len, (char[]){state->separator, ' '}, 2) != NULL;
+    if (state->is_open) {
+        return is_padded && *line != '"' ? STI_E_END : STI_OK;
     }
-    if (row->is_open && row->count < state->column_count) {
-        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                           "this CSV row has a line break in quotes: use --format csv. "
-                           "--delimiter '\\n' sends each line as it is");
+    if (state->line_count > 1) {
+        return state->cell_count > 1 ? csv_refuse(err) : STI_E_END;
     }
-    return !row->is_open && row->count == state->column_count ? STI_OK : STI_E_END;
+
+    state->column_count = state->cell_count;
+    state->separator = state->separator != '\0' ? state->separator : ',';
+    state->is_doubtful = state->column_count == 1 || (is_padded && memchr(line, '"', len) == NULL);
+    return state->is_doubtful && is_sentence(line, len) ? STI_E_END : STI_OK;
+}
+
+static int row_check(struct not_lines *state, const char *line, size_t len, struct sti_err *err)
+{
+    if (!state->is_open) {
+        state->cell_count = state->line_count = 0;
+    }
+
+    bool may_fit = cells_count(state, line, line + len) &&
+                   state->cell_count <= state->column_count &&
+                   ++state->line_count <= DOUBTFUL_LINES_MAX;
+    if (may_fit && state->is_open) {
+        return state->is_doubtful ? STI_OK : csv_refuse(err);
+    }
+
+    state->is_open = false;
+    state->row_count++;
+    if (may_fit && state->cell_count == state->column_count) {
+        return state->line_count > 1 ? csv_refuse(err) : STI_OK;
+    }
+
+    state->is_doubtful = true;
+    return state->misfit_count++ > state->row_count / ROWS_PER_MISFIT ? STI_E_END : STI_OK;
 }
 
 int not_lines_inspect(void *arg, const char *line, size_t len, struct sti_err *err)
 {
     struct not_lines *state = arg;
-    bool is_first = state->column_count == 0;
+    bool is_first = !state->has_begun;
 
     int rc = is_first ? binary_check(line, len, err) : STI_OK;
     if (rc != STI_OK) {
@@ -133,11 +218,11 @@ int not_lines_inspect(void *arg, const char *line, size_t len, struct sti_err *e
         return rc;
     }
 
-    len = untrimmed - (size_t)(text - line);
-    return is_first && !csv_begin(state, text, len) ? STI_E_END : csv_check(state, text, len, err);
-}
-
-void not_lines_fini(struct not_lines *state)
-{
-    csv_row_fini(&state->row);
+    state->has_begun = true;
+    if (!state->refuses_csv) {
+        return STI_E_END;
+    }
+    return state->column_count == 0
+               ? header_check(state, text, untrimmed - (size_t)(text - line), err)
+               : row_check(state, line, untrimmed, err);
 }

@@ -55,6 +55,13 @@ class Loading(CsvCase):
             ],
         )
 
+    def test_unknown_columns_and_empty_rows_get_one_warning_each(self):
+        self.register("t-value", '{"properties":{"id":{"type":"integer"}}}', schemaType="JSON")
+        err = self.produce(b"id,a,b\n1,x,y\n,,\n\n2,,\n,,\n", "--format", "csv").err
+        self.assertEqual(err.count('the schema lacks the column "a" and 1 more'), 1)
+        self.assertIn("skipped 2 rows", err)
+        self.assertEqual(self.records(), [(None, {"id": 1, "a": "x", "b": "y"}), (None, {"id": 2})])
+
     def test_a_refused_file_stores_nothing_and_its_advice_works(self):
         files = {"a.gz": gzip.compress(b'{"n":1}\n'), "b.json": json.dumps([{"n": 2}], indent=2).encode()}
         for name, data in files.items():
@@ -99,7 +106,22 @@ class Loading(CsvCase):
 class Exporting(CsvCase):
     def test_text_stays_text_and_comes_back(self):
         marked = ["=1+1", "+49 30", "-a", "@x", "\t=1", " =1", "'=1", "007", "12e4", "1234567890123456789"]
-        plain = ["-5.50", "0.5", "'tis", "", " a ", 'a,"b";c\r\nd', "Zoë"]
+        marked += ["1.10", "007-1", "1-2", "3/4", "SEPT2", "00:12", ".5", "1,000", "(5)", "10%", "TRUE", "1 pm", "$5"]
+        marked += ["2026-12-18", "4006381333931", "'1-2"]
+        plain = [
+            "-5.5",
+            "12",
+            "A-17",
+            "May",
+            "5 pipes",
+            "2026-12-18T10:00:00Z",
+            "0.5",
+            "'tis",
+            "",
+            " a ",
+            'a,"b";c\r\nd',
+            "Zoë",
+        ]
         values = [json.dumps({"text": text}, separators=(",", ":"), ensure_ascii=False) for text in marked + plain]
         self.produce("\n".join(values).encode())
 
@@ -113,6 +135,33 @@ class Exporting(CsvCase):
         self.cli(self.server, "topic", "create", "back")
         self.produce(data, "--format", "csv", topic="back")
         self.assertEqual(self.records("back"), self.records())
+
+    def test_a_number_is_marked_only_if_it_would_lose_digits(self):
+        money = {"type": "bytes", "logicalType": "decimal", "precision": 9, "scale": 2}
+        self.register("t-value", record("R", id="long", total=money))
+        self.produce(b'{"id":4111111111111111123,"total":"1.10"}')
+
+        data = self.table("id,total").out_bytes
+        self.assertEqual(data, b'id,total\n"\'4111111111111111123",1.10\n')
+        self.produce(data, "--format", "csv")
+        self.assertEqual(*self.records())
+        self.assertNotIn("'", self.table("%T").out)
+
+    def test_an_empty_column_is_explained(self):
+        schema = 'syntax = "proto3"; message M { string first_name = 1; repeated M items = 2; int32 price = 3; }'
+        self.register("t-value", schema, schemaType="PROTOBUF")
+        self.produce(b'{"first_name":"A","items":[{"price":1}]}')
+        self.assertIn("such as firstName", self.table("first_name").err)
+        self.assertIn("needs an index", self.table("items.price").err)
+
+    def test_a_filter_without_its_field_says_how_to_undo_the_commit(self):
+        self.produce(b'{"n":1}\n{"n":2}\n{"n":3}\n')
+        group = "--group", "g", "--from", "beginning"
+        self.assertNotIn("group reset", self.consume(*group, "--count", 1, "--filter", "n > 0").err)
+
+        command = self.consume(*group, "--filter", "typo > 5").err.split("`")[1]
+        self.cli(self.server, *command.split()[1:])
+        self.assertEqual(self.consume(*group).out, '{"n":2}\n{"n":3}\n')
 
     def test_columns(self):
         self.assertEqual(self.table("a").out, "a\n")

@@ -12,7 +12,7 @@ static unsigned accepts_of(const struct avro_type *type)
     case AVRO_DECIMAL:
     case AVRO_BIG_DECIMAL:
     case AVRO_VARIABLE_DECIMAL:
-        return ACCEPTS_NUMBER;
+        return ACCEPTS_NUMBER | ACCEPTS_FRACTION;
     case AVRO_DURATION:
         return ACCEPTS_CONTAINER;
     case AVRO_UUID:
@@ -32,9 +32,10 @@ static unsigned accepts_of(const struct avro_type *type)
         return ACCEPTS_BOOLEAN;
     case AVRO_INT:
     case AVRO_LONG:
+        return ACCEPTS_NUMBER;
     case AVRO_FLOAT:
     case AVRO_DOUBLE:
-        return ACCEPTS_NUMBER;
+        return ACCEPTS_NUMBER | ACCEPTS_FRACTION;
     case AVRO_STRING:
     case AVRO_BYTES:
         return ACCEPTS_TEXT;
@@ -48,6 +49,29 @@ static unsigned accepts_of(const struct avro_type *type)
         return accepts;
     default:
         return ACCEPTS_CONTAINER;
+    }
+}
+
+static int time_digits_of(const struct avro_type *type)
+{
+    int digits = 0;
+
+    for (size_t i = 0; type->kind == AVRO_UNION && digits == 0 && i < type->count; i++) {
+        digits = time_digits_of(type->branches[i]);
+    }
+
+    switch (type->logical) {
+    case AVRO_TIMESTAMP_MILLIS:
+    case AVRO_LOCAL_MILLIS:
+        return 12;
+    case AVRO_TIMESTAMP_MICROS:
+    case AVRO_LOCAL_MICROS:
+        return 15;
+    case AVRO_TIMESTAMP_NANOS:
+    case AVRO_LOCAL_NANOS:
+        return 18;
+    default:
+        return digits;
     }
 }
 
@@ -73,10 +97,9 @@ void fields_of_avro(const struct writer_schema *schema, struct serde_field *fiel
                 bsearch(field->name, root->sorted_members, root->count, sizeof *member, name_order);
         }
 
-        if (root->kind == AVRO_MAP) {
-            field->accepts = accepts_of(root->items);
-        } else {
-            field->accepts = member != NULL ? accepts_of(member->type) : 0;
-        }
+        const struct avro_type *type = member != NULL ? member->type : NULL;
+        type = root->kind == AVRO_MAP ? root->items : type;
+        field->accepts = type != NULL ? accepts_of(type) : 0;
+        field->time_digits = type != NULL ? time_digits_of(type) : 0;
     }
 }

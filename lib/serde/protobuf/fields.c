@@ -16,6 +16,9 @@ static unsigned accepts_of(const struct proto_field *field)
         return ACCEPTS_TEXT;
     case PROTO_ENUM:
         return ACCEPTS_WORD;
+    case PROTO_FLOAT:
+    case PROTO_DOUBLE:
+        return ACCEPTS_NUMBER | ACCEPTS_FRACTION;
     case PROTO_MESSAGE:
     case PROTO_GROUP:
         break;
@@ -25,7 +28,7 @@ static unsigned accepts_of(const struct proto_field *field)
 
     /* The other built-in messages are strings, such as a time. */
     bool is_decimal = field->type != NULL && field->type->form == FORM_DECIMAL;
-    return ACCEPTS_CONTAINER | (is_decimal ? ACCEPTS_NUMBER : ACCEPTS_WORD);
+    return ACCEPTS_CONTAINER | (is_decimal ? ACCEPTS_NUMBER | ACCEPTS_FRACTION : ACCEPTS_WORD);
 }
 
 void fields_of_protobuf(const struct proto_schema *schema, struct serde_field *fields, size_t count)

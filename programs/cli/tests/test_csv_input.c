@@ -104,7 +104,10 @@ static void schema_set(const char *type, const char *text)
         *quote = '"';
     }
 
-    json_t *texts = json_pack("[s]", copy);
+    json_t *texts = json_pack("[{s:s}s]", "money.json", "{\"type\":\"number\"}", copy);
+    if (strcmp(type, "JSON") != 0) {
+        json_array_remove(texts, 0);
+    }
     assert_int_equal(serde_schema_new(type, texts, &schema, NULL), STI_OK);
     json_decref(texts);
     free(copy);
@@ -166,6 +169,7 @@ static void test_what_is_ambiguous_or_malformed_is_refused(void **state)
     expect_csv("a,b;c\n", "", "line 1: the separator is ambiguous");
     expect_csv("Orders\nid;name\n", "", "line 2: the row has ';'");
     expect_csv("Orders,\nid,name\n", "", "line 2: column 2 has no name");
+    expect_csv(",a,b\n0,1,2\n", "", "column 1 has no name in the header. Add one");
     expect_csv("1,fine\n", "", "name the columns with --columns");
     expect_csv("a,a\n", "", "two columns have the name \"a\"");
     expect_csv("a,b\n1,2\n3\n", "{`a`:`1`,`b`:`2`}\n",
@@ -238,19 +242,62 @@ static void test_json_schema_gives_the_types(void **state)
                "{`$ref`:`#/$defs/row`,`$defs`:{`n`:{`type`:[`integer`,`null`]},"
                "`row`:{`allOf`:[{`properties`:{`a`:{`$ref`:`#/$defs/n`},"
                "`b`:{`anyOf`:[{`type`:`string`},{`type`:`number`}]},`c`:{`enum`:[1,2]}}}]}}}");
-    expect_csv("a,b,c,d\n1,1.50,2,3\n,007,,\n",
-               "{`a`:1,`b`:1.50,`c`:2,`d`:`3`}\n{`a`:null,`b`:`007`,`d`:``}\n", NULL);
+    expect_csv("a,b,c,d\n1,1.50,2,3\n,007,,\n", "{`a`:1,`b`:1.50,`c`:2,`d`:`3`}\n{`b`:`007`}\n",
+               NULL);
+}
+
+static void test_columns_follow_the_properties(void **state)
+{
+    (void)state;
+
+    schema_set("JSON", "{`required`:[`a`,`b`],`patternProperties`:{`^n_`:{`type`:`integer`}},"
+                       "`properties`:{`a`:{`type`:`string`},`b`:{`type`:[`string`,`null`]},"
+                       "`total`:{`$ref`:`money.json`},`zip`:{`type`:`string`,`pattern`:`^1`},"
+                       "`customer`:{`type`:`object`},`customer.id`:{`type`:`integer`}}}");
+    expect_csv("a,b,total,zip,n_1,customer.id\n,,12.5,,3,4\n",
+               "{`a`:``,`b`:null,`total`:12.5,`n_1`:3,`customer.id`:4}\n", NULL);
+    expect_csv("a,b,zip\n,,\"\"\n", "", "it must match");
+    expect_csv("a,b,Total\n", "", "differs only by case from the schema's \"total\"");
+    expect_csv("a,b,customer.city\n", "", "is a part of the schema's \"customer\"");
+    expect_csv("a,b,n_1\n,,1.2E+15\n", "", "has an exponent");
+}
+
+static void test_numbers_that_a_spreadsheet_has_changed_are_refused(void **state)
+{
+    (void)state;
+
+    schema_set("AVRO", "{`type`:`record`,`name`:`R`,`fields`:[{`name`:`id`,`type`:`long`},"
+                       "{`name`:`at`,`type`:[`null`,{`type`:`long`,"
+                       "`logicalType`:`timestamp-millis`}]},{`name`:`x`,`type`:`double`}]}");
+    expect_csv("id,at,x\n1,1797552000000,1E+2\n",
+               "{`id`:1,`at`:`2026-12-18T00:00:00.000Z`,`x`:100}\n", NULL);
+    expect_csv("id,at,x\n1,46374,0\n", "", "column at: 46374 would be a time near 1970");
+    expect_csv("id,at,x\n1,20261218,0\n", "", "near 1970");
+    expect_csv("id,at,x\n1,1797552000,0\n", "", "near 1970");
+    expect_csv("id,at,x\n1,1.79755E+12,0\n", "", "has an exponent");
+    expect_csv("id,at,x\n1.23457E+15,,0\n", "", "column id: 1.23457E+15 has an exponent");
+}
+
+static void test_one_value_has_one_key(void **state)
+{
+    (void)state;
+
+    expect_with(LINES(.key_field = "a"), "{\"a\":7e2}\n{\"a\":-0.0}\n{\"a\":-5e-2}\n",
+                "700={`a`:7e2}\n0={`a`:-0.0}\n-0.05={`a`:-5e-2}\n", NULL);
+
+    schema_set("AVRO", "{`type`:`record`,`name`:`R`,`fields`:[{`name`:`id`,`type`:`long`}]}");
+    expect_with(CSV(.key_field = "id"), "id\n007\n7.0\n +7\n",
+                "7={`id`:7}\n7={`id`:7}\n7={`id`:7}\n", NULL);
 }
 
 static void test_a_cycle_of_references_ends(void **state)
 {
-    json_t *text = json_string("{\"anyOf\":[{\"$ref\":\"#\"},{\"$ref\":\"#\"},{\"$ref\":\"#\"}]}");
     struct serde_field field = {.name = "a", .accepts = ACCEPTS_NULL};
     (void)state;
 
-    fields_of_json_schema(text, &field, 1);
+    schema_set("JSON", "{`anyOf`:[{`$ref`:`#`},{`$ref`:`#`},{`$ref`:`#`}]}");
+    schema->codec->fields(schema, &field, 1);
     assert_int_equal(field.accepts, 0);
-    json_decref(text);
 }
 
 static void test_the_key_is_a_field(void **state)
@@ -263,7 +310,7 @@ static void test_the_key_is_a_field(void **state)
 
     expect_with(LINES(.key_field = "c.1"),
                 "{\"c\":[0,\"\\u00e9\"]}\n\n{\"c.1\":1.50}\n{\"c\":{\"1\":[ 2 ]}}\n{\"c\":[0]}\n",
-                "é={`c`:[0,`\\u00e9`]}\n1.50={`c.1`:1.50}\n[2]={`c`:{`1`:[ 2 ]}}\n",
+                "é={`c`:[0,`\\u00e9`]}\n1.5={`c.1`:1.50}\n[2]={`c`:{`1`:[ 2 ]}}\n",
                 "line 5: --key-field: \"c.1\" is missing");
     expect_with(LINES(.key_field = "a"), "{\"a\":null}", "", "\"a\" is null");
     expect_with(LINES(.key_field = "a"), "a,b\n", "", "needs JSON, or --format csv");
@@ -284,6 +331,12 @@ static void test_other_files_are_refused_before_their_first_line(void **state)
         {"{\n  \"a\": 1\n}\n", "JSON object of several lines"},
         {"id,text\r\n1,\"a,b\"\r\n\r\n2,\"late,\nand broken\"\r\n", "line 4: this CSV row has"},
         {"a\tb\tc\n1\t2\t\n\"x\ny\"\t2\t3\n", "use --format csv"},
+        {"sep=;\nid;a;note\n1;2;\"x\ny\"\n", "use --format csv"},
+        {"id, note\n1, \"x\ny\"\n", "use --format csv"},
+        {"note\nfine\n\"x, \"\"\n\ny\"\n", "use --format csv"},
+        {"\"first\nname\";id\nx;1\n", "use --format csv"},
+        {"id,a,b\n1,2\n2,\"x\ny\",3\n", "use --format csv"},
+        {"id,note\n1,5\" pipe\n2,6\" pipe\n3,\"x\ny\"\n", "use --format csv"},
     };
     (void)state;
 
@@ -298,10 +351,20 @@ static void test_other_files_are_refused_before_their_first_line(void **state)
 static void test_texts_that_only_look_alike_are_lines(void **state)
 {
     static const char *const files[] = {
-        "[2026-12-18] started {\n", "[1,2]\n[\n",
-        "{\"a\":[1,2]}\n{\n",       "a,b\n1,\"x\"\n",
-        "Well, he said\n\"Hello\n", "a,b\nno table\n1,\"x\n",
-        "a,b\n1,5\" disk\n",        "\"Hello\nyou\"\n",
+        "[2026-12-18] started {\n",
+        "[1,2]\n[\n",
+        "{\"a\":[1,2]}\n{\n",
+        "a,b\n1,\"x\"\n",
+        "Well, he said\n\"Hello\n",
+        "a,b\nno table\n1,\"x\n",
+        "a,b\n1,5\" disk\n",
+        "\"Hello\nyou\"\n",
+        "\"Hello\nyou\", he said\n",
+        "Title\n\"Hello\nyou\" he said\n",
+        "Title\nOne, two\nand so, on\n\"Hello\nyou\"\n",
+        "10:00 start\n\"GET /\n10:01 disk 5\"\n",
+        "It rains, he said.\nShe said, \"Go\nhome\"\n",
+        "{\"a\":[1,2]}\n{\"a\":\"1,\"}\n",
     };
     (void)state;
 
@@ -324,7 +387,11 @@ int main(void)
         cmocka_unit_test_teardown(test_avro_gives_the_types, schema_drop),
         cmocka_unit_test_teardown(test_numbers_and_dates_are_never_guessed, schema_drop),
         cmocka_unit_test_teardown(test_json_schema_gives_the_types, schema_drop),
-        cmocka_unit_test(test_a_cycle_of_references_ends),
+        cmocka_unit_test_teardown(test_columns_follow_the_properties, schema_drop),
+        cmocka_unit_test_teardown(test_numbers_that_a_spreadsheet_has_changed_are_refused,
+                                  schema_drop),
+        cmocka_unit_test_teardown(test_one_value_has_one_key, schema_drop),
+        cmocka_unit_test_teardown(test_a_cycle_of_references_ends, schema_drop),
         cmocka_unit_test(test_the_key_is_a_field),
         cmocka_unit_test(test_other_files_are_refused_before_their_first_line),
         cmocka_unit_test(test_texts_that_only_look_alike_are_lines),
