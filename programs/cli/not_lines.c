@@ -156,9 +156,10 @@ static int header_check(struct not_lines *state, const char *line, size_t len, s
     }
 
     /* Prose has a space after a comma. */
-    bool is_padded = memmem(line, len, (char[]){state->separator, ' '}, 2) != NULL;
+    const char *first = memchr(line, state->separator, len - 1);
+    bool is_padded = first != NULL && first[1] == ' ';
     if (state->is_open) {
-        return is_padded && *line != '"' ? STI_E_END : STI_OK;
+        return is_padded && state->line_count == 1 && *line != '"' ? STI_E_END : STI_OK;
     }
     if (state->line_count > 1) {
         return state->cell_count > 1 ? csv_refuse(err) : STI_E_END;

@@ -335,6 +335,7 @@ static void test_other_files_are_refused_before_their_first_line(void **state)
         {"id, note\n1, \"x\ny\"\n", "use --format csv"},
         {"note\nfine\n\"x, \"\"\n\ny\"\n", "use --format csv"},
         {"\"first\nname\";id\nx;1\n", "use --format csv"},
+        {"id,\"name, first\nand last\"\n", "use --format csv"},
         {"id,a,b\n1,2\n2,\"x\ny\",3\n", "use --format csv"},
         {"id,note\n1,5\" pipe\n2,6\" pipe\n3,\"x\ny\"\n", "use --format csv"},
     };
