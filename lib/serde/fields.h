@@ -5,6 +5,7 @@
 #ifndef STREAMIT_LIB_SERDE_FIELDS_H
 #define STREAMIT_LIB_SERDE_FIELDS_H
 
+#include <stdbool.h>
 #include <stddef.h>
 
 enum serde_accepts {

@@ -447,7 +447,7 @@ static int member_put(struct csv_input *in, size_t index, struct sti_err *err)
     if (column->name[0] == '\0') {
         return cell.len == 0 ? STI_OK : unnamed_refuse(in, index, err);
     }
-    if (cell.text == NULL && column->is_optional) {
+    if (cell.len == 0 && cell.text == NULL && column->is_optional) {
         return STI_OK;
     }
 

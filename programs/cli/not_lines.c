@@ -81,10 +81,10 @@ static int json_check(const char *line, size_t len, struct sti_err *err)
         is_array ? "array" : "object", is_array ? PIPE("jq -c '.[]' FILE") : PIPE("jq -c . FILE"));
 }
 
-/* True for a line that is rather from a log or from prose than the names of columns. */
+/* True for a line that is rather from a log, code or prose than the names of columns. */
 static bool is_sentence(const char *line, size_t len)
 {
-    return memchr("0123456789[", line[0], 11) != NULL || memchr(line, ':', len) != NULL ||
+    return memchr("0123456789[#/<", line[0], 14) != NULL || memchr(line, ':', len) != NULL ||
            memchr(".!", line[len - 1], 2) != NULL;
 }
 

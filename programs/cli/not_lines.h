@@ -6,6 +6,7 @@
 #ifndef STREAMIT_CLI_NOT_LINES_H
 #define STREAMIT_CLI_NOT_LINES_H
 
+#include <stdbool.h>
 #include <stddef.h>
 
 #include "streamit/status.h"

@@ -361,6 +361,7 @@ static void test_texts_that_only_look_alike_are_lines(void **state)
         "a,b\n1,5\" disk\n",
         "\"Hello\nyou\"\n",
         "\"Hello\nyou\", he said\n",
+        "#!/bin/python\n\"\"\"Text\n\"\"\"\n",
         "Title\n\"Hello\nyou\" he said\n",
         "Title\nOne, two\nand so, on\n\"Hello\nyou\"\n",
         "10:00 start\n\"GET /\n10:01 disk 5\"\n",
