@@ -99,7 +99,7 @@ static int payload_check(const struct serde_schema *schema, const uint8_t *paylo
     /* Any JSON decodes with a JSON Schema. Only the encoder validates it. */
     if (reason == NULL && !json.failed && strcmp(schema->type, "JSON") == 0) {
         const struct serde_value value = {
-            .json = jtree_parse(tree, (const char *)json.data, json.len, JTREE_STRICT)};
+            .json = jtree_parse(tree, (const char *)json.data, json.len, JTREE_LENIENT)};
         if (value.json == NULL) {
             reason = tree->error;
         } else {
