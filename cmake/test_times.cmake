@@ -35,6 +35,8 @@ set(STREAMIT_TEST_TIMES
   "chaos_io_errors                   90"
   "security_flood                    90"
   "integration_storage               90"
+  "sim_lasting                       90"
+  "sim_repair                        90"
   "deploy_alerts                     90"
   "upgrade_folders                   90"
   "integration_flow                  90"
