@@ -127,7 +127,7 @@ def closed(**properties: object) -> dict[str, object]:
     return {"type": "object", "properties": properties, "required": [*properties], "additionalProperties": False}
 
 
-def order_schema(**sku: object) -> dict[str, object]:
+def order_schema(**sku: str) -> dict[str, object]:
     """The keywords `sku` apply to that field of each item."""
     money = {"$ref": "#/definitions/money"}
     item = closed(sku={"type": "string", **sku}, count={"type": "integer", "minimum": 1}, price=money)
@@ -137,7 +137,7 @@ def order_schema(**sku: object) -> dict[str, object]:
         status={"enum": ["NEW", "PAID", "SHIPPED"]},
         total=money,
         city={"type": "string"},
-        items=array(item) | {"minItems": 1},
+        items={"type": "array", "items": item, "minItems": 1},
     ) | {"definitions": {"money": {"type": "number", "minimum": 0}}}
 
 
@@ -218,7 +218,11 @@ def main() -> None:
                     for name in sorted(rounds[0]):
                         figures.add(f"{shape.name}: {name}", statistics.median(one[name] for one in rounds), "times")
                     if shape.make is order:
-                        for name, sku in ("", {}), (" with two patterns", {"pattern": "^sku-[0-9]+$"}):
+                        keywords: dict[str, dict[str, str]] = {
+                            "": {},
+                            " with two patterns": {"pattern": "^sku-[0-9]+$"},
+                        }
+                        for name, sku in keywords.items():
                             ratio = validation_ratio(order_schema(**sku), lines)
                             figures.add(f"orders: validation{name} / parsing", ratio, "times")
         finally:

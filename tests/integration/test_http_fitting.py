@@ -152,7 +152,7 @@ class Fitting(EncodingCase):
         ms = int(time.time()) * 1000 - 60_000
         self.post_json(1, f"t?timestamp={ms}")
         self.http.post(f"t?timestamp={ms + 1}", "2\n3", content_type=LINES)
-        for query in f"timestamp={ms // 1000}", "timestamp=now", f"timestmap={ms}", f"timestamp={ms}&timestamp={ms}":
+        for query in f"timestamp={ms // 1000}", "timestamp=now", f"time_stamp={ms}", f"timestamp={ms}&timestamp={ms}":
             self.assertEqual(self.post_json(4, f"t?{query}").status, 400, query)
         self.assertEqual([one["timestamp"] for one in self.http.read("t").json["records"]], [ms, ms + 1, ms + 1])
 

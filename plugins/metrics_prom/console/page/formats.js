@@ -16,7 +16,7 @@ async function encodeText(topic, part, schema, message, text) {
 }
 
 // @return [{format, label, example, encode(text)}]. Protobuf has one for `message`, and then for each one of the file.
-export async function encodersOf(topic, part, {id, guid, message}, closed) {
+export async function encodersOf(topic, part, {id, guid = undefined, message = undefined}, closed) {
   const schema = guid ? {id, guid} : {id};
   const {format, messages, reason} = await persist(() => ask('outline', {topic, ...schema, message}, closed));
   if (reason) throw new Error(reason);
