@@ -24,6 +24,8 @@ streamit_test(integration_console_schemas LABELS integration COMMAND test_consol
 streamit_scripts(integration client client_transactions flow forwarding grpc_streams hostile limits reload roundtrip scrapes validators LABELS integration threads)
 streamit_scripts(integration http_encoding LABELS integration threads)
 streamit_scripts(integration http_fitting LABELS integration)
+streamit_release_cases(integration http_fitting LABELS integration
+  CASES Fitting.test_json_that_exceeds_the_memory_of_the_worker_is_too_large)
 streamit_scripts(integration http_records schema_identity schema_registry serde LABELS integration threads)
 streamit_test(integration_http_reads LABELS integration threads COMMAND test_http_reads.py Topics Pages Gaps)
 streamit_test(integration_http_reads_live LABELS integration threads COMMAND test_http_reads.py Streams Schemas Rights)

@@ -87,7 +87,8 @@ class Commands(harness.TestCase):
         self.begin()
         self.create("t-value", "r.avsc", V1)
         unknown, truncated = framed(9, b"\2").decode(), framed(1, b"").decode()
-        self.send({"value": {"a": 1}}, {"value": unknown}, {"value": truncated}, {"value": unknown})
+        self.send({"value": {"a": 1}})
+        self.send({"value": unknown}, {"value": truncated}, {"value": unknown}, args=("--schema-registry", ""))
 
         for text in "a = 2", "word", "a != 1":
             self.assertRegex(self.consume("--filter", text).err, "(?s)value at offset 1 of t-0.*not read 3 records")

@@ -3,6 +3,7 @@
 
 import json
 import time
+import unittest
 
 import harness
 from encoding_case import AVRO, JSON_SCHEMA, ORDER, EncodingCase, post
@@ -141,6 +142,7 @@ class Fitting(EncodingCase):
         self.assertEqual([one["offset"] for one in response.json["offsets"]], [0, None, 1])
         self.assertEqual(self.http.post_records("t", [{"value": value} for value in values]).status, 200)
 
+    @unittest.skipIf(harness.SANITIZED, "the worker has no limit of memory with a sanitizer")
     def test_json_that_exceeds_the_memory_of_the_worker_is_too_large(self):
         self.begin(sets=["plugins.serde.memory_bytes_max=96M"])
         self.register("t-value", json.dumps({"type": "array", "items": "int"}))
