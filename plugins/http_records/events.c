@@ -70,7 +70,7 @@ static void on_start(struct records_reader *reader)
     cursor_event_put(reader);
 }
 
-/* True if the listener may hold so many more bytes for this client, who may never read them. */
+/* True if the listener may hold these further bytes for a client that may never read them. */
 static bool has_memory(const struct records_reader *reader, size_t len)
 {
     const struct sti_http_request *request = reader->request;

@@ -123,7 +123,7 @@ class Fitting(EncodingCase):
             self.assertIn(reason, produce(body, 1).err)
         self.assertIn("does not fit", produce(framed(key_id, b"garbage"), 1).err)
 
-        # The key has its own schema, whoever has encoded the value.
+        # The key is encoded even if the sender has encoded the value.
         good = framed(value_id, b'{"id": 1}')
         self.http.post("t?key=abc", good, content_type="text/plain")
         produce(good, 0)

@@ -232,7 +232,7 @@ struct sti_gateway_start {
 
     /* With STI_FROM_END, these move the start of each partition back, but not before its oldest
      * record. `advanced` reports it before `subscribed`. */
-    int64_t last; /* by so many offsets, or records with STI_FOLLOW_COUNT_RECORDS */
+    int64_t last; /* the distance in offsets, or in records with STI_FOLLOW_COUNT_RECORDS */
     /* Or to the first record at or after a time, which is written as for `streamit consume --from`:
      * "2026-12-18T10:00:00Z", "-15m". NULL: none */
     const char *since;
