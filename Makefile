@@ -76,10 +76,14 @@ test: build-all ## build everything, and run the quick tests (2 min; 9 the first
 	@ctest --test-dir $(BUILD) -LE '^slow$$' -j $(TEST_JOBS) --output-on-failure $(CTEST_ARGS)
 	@tools/skipped.py $(BUILD)
 
-# A test with the label `release` does not exist in the build with sanitizers.
-test-slow: deps-slow build-all build-asan ## run the slow tests, and all tests with sanitizers (24 min, plus the builds)
-	@ctest --test-dir $(BUILD) -L '^slow$$' -L '^release$$' -j $(TEST_JOBS) --output-on-failure $(CTEST_ARGS)
-	@ctest --test-dir $(BUILD)-asan -j $(TEST_JOBS) --output-on-failure $(CTEST_ARGS)
+# A test with the label `release` does not exist in the build with sanitizers. These tests leave much of the processor
+# idle, so that build runs beside them.
+test-slow: deps-slow build-all ## run the slow tests, and all tests with sanitizers (24 min, plus the builds)
+	@nice -n 19 $(MAKE) --no-print-directory build-asan > $(BUILD)/build-asan.log 2>&1 & \
+	    ctest --test-dir $(BUILD) -L '^slow$$' -L '^release$$' -j $(TEST_JOBS) --output-on-failure $(CTEST_ARGS); \
+	    status=$$?; wait $$! || { grep -v '^\[' $(BUILD)/build-asan.log; exit 1; }; exit $$status
+	@STREAMIT_RELEASE_CLI=$(abspath $(BUILD))/bin/streamit \
+	    ctest --test-dir $(BUILD)-asan -j $(TEST_JOBS) --output-on-failure $(CTEST_ARGS)
 	@tools/skipped.py $(BUILD) $(BUILD)-asan
 
 # The memory map of ThreadSanitizer needs addresses that are not random.

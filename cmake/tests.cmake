@@ -114,6 +114,10 @@ function(streamit_unit_test name)
   add_executable(${name} ${ARG_UNPARSED_ARGUMENTS})
   target_link_libraries(${name} PRIVATE streamit_flags PkgConfig::CMOCKA ${ARG_LINK} lib_limits lib_base)
   set_target_properties(${name} PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}")
+  if(NOT ";${ARG_LABELS};" MATCHES ";(one_thread|long_form);")
+    # These tests compute little themselves, and optimizing them would take three times as long as compiling them.
+    target_compile_options(${name} PRIVATE -O0 -U_FORTIFY_SOURCE "$<$<C_COMPILER_ID:GNU>:-Wno-format-truncation>")
+  endif()
   streamit_test(${name} LABELS ${ARG_LABELS} COMMAND ${name})
 endfunction()
 

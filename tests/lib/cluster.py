@@ -19,6 +19,7 @@ import subprocess
 import threading
 import time
 
+import cli_choice
 import harness
 
 CLIENTS, PEERS, DIRECT, HTTP, KAFKA = 7080, 7081, 7082, 7090, 7092
@@ -333,7 +334,7 @@ class Cluster:
     def ask(self, *words, server=None, timeout_ms=60000):
         """The JSON answer of a command of the command line; None: it failed."""
         command = [
-            harness.CLI,
+            cli_choice.program(harness.CLI, words),
             *self.options,
             "--server",
             server or self.servers,

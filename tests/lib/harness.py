@@ -36,6 +36,8 @@ import unittest
 import urllib.error
 import urllib.request
 
+import cli_choice
+
 # The developer's own profiles must not reach a test.
 os.environ["STREAMIT_PROFILES_FILE"] = os.devnull
 os.environ.pop("STREAMIT_PROFILE", None)
@@ -579,7 +581,8 @@ class TestCase(unittest.TestCase):
     def cli(self, server, *args, data=None, status=0, timeout=WAIT_S, options=(), env=None, prefix=()):
         """Run the command line against a node (or HOST:PORT, or None for no --server) and check its exit status."""
         address = server.server if isinstance(server, Node) else server
-        command = [CLI] + (["--server", address] if address else []) + list(options) + [str(a) for a in args]
+        program = CLI if env or prefix else cli_choice.program(CLI, args, status)
+        command = [program] + (["--server", address] if address else []) + list(options) + [str(a) for a in args]
         process = spawn(
             [*prefix, *command],
             stdin=subprocess.PIPE if data is not None else subprocess.DEVNULL,
