@@ -3,7 +3,7 @@ add_library(streamit_executor STATIC services/executor.c)
 target_link_libraries(streamit_executor PRIVATE streamit_flags PUBLIC lib_limits)
 
 add_library(streamit_kernel STATIC node.c
-  config/check.c config/config.c config/config_text.c config/export.c config/foreign.c config/hosts.c config/option.c config/plan.c config/reload.c config/retired.c
+  config/check.c config/config.c config/config_text.c config/export.c config/foreign.c config/hosts.c config/option.c config/plan.c config/reload.c
   plugin/calls.c plugin/describe.c plugin/interfaces.c plugin/lifecycle.c plugin/loader.c plugin/registry.c
   services/audit.c services/host.c services/log.c services/log_levels.c services/metrics.c services/resources.c services/sockets.c)
 target_link_libraries(streamit_kernel PRIVATE streamit_flags PkgConfig::LIBCONFIG PkgConfig::JANSSON ${CMAKE_DL_LIBS}

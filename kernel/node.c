@@ -181,7 +181,7 @@ static int read_node_group(struct kernel_node *node, struct kernel_config *confi
                            struct sti_err *err)
 {
     void *conf;
-    int status = kernel_config_section(config, node->pool, "node", "node", kernel_node_options,
+    int status = kernel_config_section(config, node->pool, "node", kernel_node_options,
                                        sizeof(struct kernel_node_conf), &conf, err);
     if (status != STI_OK) {
         return status;
@@ -232,7 +232,7 @@ int kernel_node_folder(const char *config_path, char **data_dir, int32_t *node_i
     }
 
     void *section = NULL;
-    status = kernel_config_section(config, pool, "node", "node", kernel_node_options,
+    status = kernel_config_section(config, pool, "node", kernel_node_options,
                                    sizeof(struct kernel_node_conf), &section, err);
     if (status != STI_OK) {
         goto done;
@@ -281,8 +281,8 @@ static int fill_section(struct kernel_config *config, struct kernel_instance *it
                         struct sti_err *err)
 {
     const struct sti_plugin *desc = item->plugin.desc;
-    return kernel_config_section(config, item->pool, item->section, desc->name, desc->options,
-                                 desc->conf_size, &item->conf, err);
+    return kernel_config_section(config, item->pool, item->section, desc->options, desc->conf_size,
+                                 &item->conf, err);
 }
 
 static int load_builtins(struct kernel_node *node, struct kernel_config *config,
@@ -372,12 +372,6 @@ static int load_all(struct kernel_node *node, struct kernel_config *config, stru
     if (status == STI_OK) {
         /* Only after all sections can we tell that a --set belongs to none. */
         status = kernel_config_finish(config, err);
-    }
-
-    /* Retired options are reported also if the start fails. */
-    for (int i = 0; kernel_config_warning(config, i) != NULL; i++) {
-        kernel_log_event(node->args.log, STI_LOG_WARN | STI_LOG_EVERY, "option_retired",
-                         kernel_config_warning(config, i));
     }
 
     if (status != STI_OK) {

@@ -534,26 +534,6 @@ uint32_t catalog_level(void)
     return CATALOG_LEVEL;
 }
 
-int catalog_level_require(const struct catalog_image *image, uint32_t level, const char *features,
-                          struct sti_err *err)
-{
-    if (catalog_level_finalized(image, level)) {
-        return STI_OK;
-    }
-
-    if (image->lowest_level >= level) { /* the cluster will finalize it by itself */
-        return sti_err_set(
-            err, STI_E_UNAVAILABLE,
-            "%s are not available until all nodes of the new cluster have joined; try again",
-            features);
-    }
-
-    return sti_err_set(err, STI_E_UNSUPPORTED,
-                       "%s need feature level %u: upgrade all nodes, then run "
-                       "`streamit cluster finalize-upgrade`",
-                       features, level);
-}
-
 /* Fail if this release does not support the cluster's finalized feature level. */
 static int level_check(uint32_t level, struct sti_err *err)
 {

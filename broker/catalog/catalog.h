@@ -35,17 +35,12 @@ enum {
     CATALOG_LEVEL_LAST_COPIES = 6,  /* an unclean election keeps may_lack_records */
     CATALOG_LEVEL_KEPT_DRAINS = 6,  /* a drain gives no leader to another drained node */
     CATALOG_LEVEL_REPAIR = 6, /* automatic moves, and moves that end while a replica is down */
-    CATALOG_LEVEL_SYNCED_MOVES = 7,   /* a move drops replicas only after the others have synced */
-    CATALOG_LEVEL_NEXT_LEADER = 7,    /* a leader that gives up is followed by the next replica */
-    CATALOG_LEVEL_SERVING = 7,        /* every cluster finalizes this level by itself */
-    CATALOG_LEVEL_SHARED_JOURNAL = 8, /* small appends share the sync of one journal */
-    CATALOG_LEVEL_DEFAULT_SYNCS = 8,  /* elections rely on the default flush.policy */
-    CATALOG_LEVEL_ARRIVALS = 8,       /* the topic setting retention.basis */
+    CATALOG_LEVEL_SYNCED_MOVES = 7,  /* a move drops replicas only after the others have synced */
+    CATALOG_LEVEL_NEXT_LEADER = 7,   /* a leader that gives up is followed by the next replica */
+    CATALOG_LEVEL_DEFAULT_SYNCS = 8, /* elections rely on the default flush.policy */
     CATALOG_LEVEL_CLAIMS = 8,  /* the deletion of a claimed topic is refused when it is applied */
-    CATALOG_LEVEL_LOGOUTS = 8, /* revoked tokens */
-    CATALOG_LEVEL_FAILED_RECORDS = 8, /* a queue keeps the records that it has given up */
-    CATALOG_LEVEL_SUBJECT_RULES = 8,  /* the topic of a rule may have a slash or a colon */
-    CATALOG_LEVEL = 8                 /* the highest level that this release supports */
+    CATALOG_LEVEL_SERVING = 8, /* every cluster finalizes this level by itself */
+    CATALOG_LEVEL = 8          /* the highest level that this release supports */
 };
 
 /* True if the cluster has finalized `level`, so that its formats and rules may be used. */
@@ -53,12 +48,6 @@ static inline bool catalog_level_finalized(const struct catalog_image *image, ui
 {
     return image->level >= level;
 }
-
-/* Check that a request may use a feature of `level`.
- * @param features  their name in the plural, for the message
- * @return STI_OK; STI_E_UNAVAILABLE while a new cluster waits for its nodes; STI_E_UNSUPPORTED */
-int catalog_level_require(const struct catalog_image *image, uint32_t level, const char *features,
-                          struct sti_err *err);
 
 /* True if the cluster has a key for producer IDs. It never changes afterwards. */
 static inline bool catalog_has_producer_key(const struct catalog_image *image)

@@ -54,12 +54,6 @@ enum topic_setting_group {
     SETTINGS_VALIDATOR /* the topic's validator must check a change */
 };
 
-/* Something that the cluster supports from a feature level on. */
-struct topic_feature {
-    uint32_t level;
-    const char *name; /* in the plural, for the error message */
-};
-
 /* A row of the table. Only `key`, `type`, `def` and `help` are always needed. */
 struct topic_setting {
     const char *key;
@@ -82,8 +76,6 @@ struct topic_setting {
     int64_t min, max;
     const char *unit;         /* see lib/base/units.h */
     const char *const *words; /* terminated by NULL */
-
-    const struct topic_feature *needs; /* to store a value; NULL: nothing */
 };
 
 /* The table, in topic_settings.c. */

@@ -19,8 +19,6 @@ const char *const topic_config_bools[] = {"false", "true", NULL};
 const char *const topic_config_codecs[] = {"producer", "uncompressed", "gzip", "snappy",
                                            "lz4",      "zstd",         NULL};
 
-static const struct topic_feature arrivals = {CATALOG_LEVEL_ARRIVALS, "choices of retention.basis"};
-
 #define NO_EFFECT "No effect. It is stored for Kafka's tools."
 
 #define FIELD(name) .has_field = true, .offset = offsetof(struct topic_config, name)
@@ -249,7 +247,6 @@ const struct topic_setting topic_settings[] = {
      FIELD_AND_OPTION(retention_basis),
      .def = "arrival",
      .words = retention_bases,
-     .needs = &arrivals,
      .skips_default = true,
      .help = "From when the age of a record counts. arrival: from its timestamp or its arrival, "
              "whichever is later. timestamp: from its timestamp alone, as in Kafka."},

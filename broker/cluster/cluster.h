@@ -276,7 +276,7 @@ struct broker_replica_end {
     int64_t start, end, high_watermark;
     int64_t compacted_end, purged_end; /* see struct broker_compacted */
     int32_t partition_epoch;           /* the partition epoch of the replica's current role */
-    int epoch_count; /* as broker_epochs_newest returns it; 0 from an older node */
+    int epoch_count;                   /* as broker_epochs_newest returns it */
     struct sti_epoch_entry epochs[BROKER_END_EPOCHS_MAX];
     const Streamit__Internal__Arrivals *arrivals; /* in a response, if they were asked for */
 };

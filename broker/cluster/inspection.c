@@ -51,7 +51,7 @@ static struct inspection_times *times_of(struct broker_partition *part)
 
 static void request_done(struct sti_peer_call *call, int status, const struct sti_err *err)
 {
-    (void)status; /* an older leader does not know the method, and waits for its scrub */
+    (void)status; /* a leader that misses the request waits for its scrub */
     (void)err;
     free(call);
 }

@@ -630,7 +630,7 @@ static void contact_check(struct broker *broker, bool registered, int32_t old_no
     } else if (old_node >= 0) {
         snprintf(detail, sizeof detail,
                  "node %d is too old for a rolling upgrade to this version: stop it and upgrade it "
-                 "too, or first upgrade all nodes to 0.6.0",
+                 "too, or first upgrade all nodes to 0.7.0",
                  old_node);
     } else if (!registered) {
         pthread_mutex_lock(&m->mu);

@@ -24,7 +24,7 @@ static inline uint32_t broker_storage_lacks(const struct sti_binding *storage)
 }
 
 /* Return the newest reports, without waiting. They are immutable, and some seconds old at most. A
- * node is missing if it is fenced, has not responded in time, or runs an older version.
+ * node is missing if it is fenced, or has not responded in time.
  * BROKER_SPACE_REPLICAS also orders the next such reports, so a periodic task that gets NULL just
  * tries again.
  * @return a reference for broker_space_unref; NULL if there are no fresh reports

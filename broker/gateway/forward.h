@@ -20,13 +20,13 @@ enum forward_operation {
     FORWARD_FIND_END = 3,
     FORWARD_WAIT = 4, /* until `end` is beyond `offset`, but only for a few seconds */
     /* As FORWARD_FIND_END, but as the client. `offset` is a time, and `start` becomes the first
-     * offset at or after it, or else the end. A leader that runs 0.6.0 refuses it. */
+     * offset at or after it, or else the end. */
     FORWARD_FIND_TIME = 5,
     FORWARD_OPERATIONS
 };
 
 /* As `last_epoch` of FORWARD_WAIT: also return the new records, unless they exceed
- * FORWARD_READ_BYTES. A leader that runs 0.6.0 returns none. */
+ * FORWARD_READ_BYTES. */
 #define FORWARD_WITH_RECORDS (-2)
 
 struct forward_result {

@@ -199,9 +199,7 @@ static uint32_t append_hints(const struct broker_partition *part)
                   !broker_readers_use_follower(&part->readers, part->append.started_us);
     uint32_t hints = unread ? STI_APPEND_NO_READERS : 0;
 
-    /* Older versions cannot read the shared journal, so it needs its feature level. */
-    if (atomic_load(&part->live.acks_need_sync) &&
-        atomic_load(&part->broker->partitions->may_journal)) {
+    if (atomic_load(&part->live.acks_need_sync)) {
         hints |= STI_APPEND_MAY_JOURNAL;
     }
     return hints;

@@ -179,7 +179,7 @@ void broker_move_sync_if_due(struct broker_partition *part)
 void broker_move_sync_if_marked(struct broker_partition *part)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
-    if (!part->move_sync.is_marked || !atomic_load(&part->broker->partitions->may_end_marks)) {
+    if (!part->move_sync.is_marked || !part->broker->clustered) {
         return;
     }
 

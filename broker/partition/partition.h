@@ -126,8 +126,6 @@ struct broker_partitions {
     struct broker_proposal_queue reports; /* of failed replicas: replica_failure.c */
     _Atomic uint64_t checks_without_read; /* runs of hung_disk.c since a follower last read */
     _Atomic bool has_transactions;        /* see broker_has_transactions */
-    _Atomic bool may_end_marks;     /* the cluster has finalized CATALOG_LEVEL_DEFAULT_SYNCS */
-    _Atomic bool may_journal;       /* the cluster has finalized CATALOG_LEVEL_SHARED_JOURNAL */
     int32_t advised_node;           /* 1 + the node that `followers_unsynced` names; 0: none */
     _Atomic bool nodes_sync;        /* see catalog_nodes_sync */
     _Atomic uint32_t urgent_checks; /* urgent verifications in flight: see verification.c */

@@ -240,21 +240,13 @@ static void letters_done(struct queue_dead_letters *call)
     queue_post(job->queue->group, &job->task);
 }
 
-static bool may_keep_failed(struct broker *broker)
-{
-    const struct catalog_image *image = catalog_get(broker->catalog);
-    bool finalized = catalog_level_finalized(image, CATALOG_LEVEL_FAILED_RECORDS);
-    catalog_unref(image);
-    return finalized;
-}
-
 /* End the records of a successful job. Without a dead-letter topic, only a worker's reject drops a
  * record: an outage can use up its deliveries. @return the number of the records that are kept */
 static uint32_t letters_end_records(struct queue_partition *queue,
                                     const struct queue_dead_letters *call)
 {
     struct queue_records *records = &queue->active_state->records;
-    bool keeps = call->dropped > 0 && may_keep_failed(queue->group->broker);
+    bool keeps = call->dropped > 0;
     int64_t last_kept = -1, last_finished = -1;
     uint32_t kept = 0;
 

@@ -113,7 +113,7 @@ static void test_an_older_topic_gets_the_default(void **state)
     expect_wait_for_own_sync(fix);
 }
 
-/* A follower of release 0.6.0, or with another default, would never report a sync. */
+/* A follower with another default would never report a sync. */
 static void test_a_leader_waits_only_for_followers_that_sync(void **state)
 {
     struct fixture *fix = *state;
@@ -140,37 +140,14 @@ static void test_a_stored_policy_binds_every_follower(void **state)
     assert_true(has_durable_ends(fix));
 }
 
-static bool append_may_journal(struct fixture *fix)
-{
-    expect_wait_for_own_sync(fix);
-    return (fake_storage_get(fix->fs, &fix->fs->append_flags) & STI_APPEND_MAY_JOURNAL) != 0;
-}
-
-static void test_the_journal_waits_for_its_level(void **state)
+static void test_an_append_that_waits_for_its_sync_may_use_the_journal(void **state)
 {
     struct fixture *fix = *state;
 
-    /* The older node keeps the new cluster from finalizing the highest level by itself. */
-    const struct catalog_node old = {.id = SECOND,
-                                     .disk_id = {SECOND},
-                                     .incarnation = 100 + SECOND,
-                                     .level = CATALOG_LEVEL_SHARED_JOURNAL - 1,
-                                     .address = "",
-                                     .rack = "",
-                                     .version = ""};
-    size_t len = 0;
-    uint8_t *command = catalog_encode_register(&(struct catalog_register){.node = &old}, &len);
-    fake_metadata_append(fix->fm, command, len);
-    free(command);
-
     cl_start_alone(fix);
-    finalize(fix, CATALOG_LEVEL_SHARED_JOURNAL - 1);
     cl_create(fix, "t", cl_self, 1);
-    assert_false(append_may_journal(fix));
-
-    join(fix, SECOND, CATALOG_LEVEL, /* syncs */ true);
-    finalize(fix, CATALOG_LEVEL_SHARED_JOURNAL);
-    assert_true(append_may_journal(fix));
+    expect_wait_for_own_sync(fix);
+    assert_true(fake_storage_get(fix->fs, &fix->fs->append_flags) & STI_APPEND_MAY_JOURNAL);
 }
 
 /* Such an engine refuses any other policy, and sends no event for a sync. */
@@ -253,7 +230,7 @@ int main(void)
         TEST(an_older_topic_gets_the_default),
         TEST(a_leader_waits_only_for_followers_that_sync),
         TEST(a_stored_policy_binds_every_follower),
-        TEST(the_journal_waits_for_its_level),
+        TEST(an_append_that_waits_for_its_sync_may_use_the_journal),
         TEST(a_sync_before_the_end_of_its_append),
         TEST(the_default_yields_on_storage_that_cannot_sync),
         TEST(a_move_out_of_memory_marks_the_replicas),

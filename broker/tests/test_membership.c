@@ -40,14 +40,12 @@ static uint32_t level_of(struct fixture *fix)
     return level;
 }
 
-/* Until then, the features of the newest level get an error that clients retry. */
 static void test_a_new_cluster_finalizes_its_level(void **state)
 {
     struct fixture *fix = first_of(2);
     (void)state;
 
     assert_int_equal(level_of(fix), CATALOG_LEVEL_SERVING); /* the other node may be older */
-    assert_int_equal(fix_create(fix, "t", 1, "retention.basis", "timestamp"), STI_E_UNAVAILABLE);
 
     cl_join(fix, SECOND);
     for (int i = 0; level_of(fix) != CATALOG_LEVEL; i++) {

@@ -226,32 +226,14 @@ static uint32_t unsynced(struct fixture *fix)
     return cl_agreed(fix, id).unsynced;
 }
 
-/* This node leads t-0, and is marked. The cluster's level does not let it report yet. */
-static void begin_marked(struct fixture *fix)
-{
-    virtual_cluster_start(fix, CATALOG_LEVEL_DEFAULT_SYNCS - 1);
-    cl_create(fix, "t", cl_self, 1);
-    virtual_host_run(vh, MOMENT_US);
-    set(fix, "flush.policy", "commit");
-    assert_int_equal(syncs.count, 0);
-}
-
-static void upgrade(struct fixture *fix)
-{
-    const struct catalog_node oldest = {
-        .id = NODES + 1, .level = CATALOG_LEVEL, .address = "", .rack = "", .version = ""};
-    size_t len = 0;
-
-    commit(fix, catalog_encode_register(&(struct catalog_register){.node = &oldest}, &len), &len);
-    commit(fix, catalog_encode_level(CATALOG_LEVEL_DEFAULT_SYNCS, &len), &len);
-}
-
-static void test_a_leader_ends_its_mark_after_a_sync_and_not_before_the_level(void **state)
+static void test_a_leader_ends_its_mark_after_a_sync(void **state)
 {
     struct fixture *fix = *state;
 
-    begin_marked(fix);
-    upgrade(fix);
+    virtual_cluster_start(fix, CATALOG_LEVEL);
+    cl_create(fix, "t", cl_self, 1);
+    virtual_host_run(vh, MOMENT_US);
+    set(fix, "flush.policy", "commit");
     assert_int_equal(syncs.count, 1);
 
     end_sync(STI_E_IO);
@@ -263,16 +245,44 @@ static void test_a_leader_ends_its_mark_after_a_sync_and_not_before_the_level(vo
     assert_int_equal(syncs.count, 0);
 }
 
+/* This node follows t-0. Both replicas are marked, and the leader has not reported yet. */
+static void begin_marked(struct fixture *fix)
+{
+    virtual_cluster_start(fix, CATALOG_LEVEL);
+    cl_create(fix, "t", cl_second, 1);
+    cl_move(fix, cl_second_self, 2);
+    virtual_host_run(vh, MOMENT_US);
+    join_isr(fix);
+    end_sync(STI_OK); /* of a new replica */
+
+    set(fix, "flush.policy", "commit");
+    assert_int_equal(syncs.count, 0);
+    assert_int_equal(unsynced(fix), 3);
+}
+
+static void report_of_leader(struct fixture *fix)
+{
+    uint8_t id[16];
+    size_t len = 0;
+    const struct catalog_report report = {.partition_epoch = cl_agreed(fix, id).epoch,
+                                          .id = id,
+                                          .node = SECOND,
+                                          .incarnation = 100 + SECOND,
+                                          .keeps_syncing = true};
+
+    commit(fix, catalog_encode_synced(&report, 1, &len), &len);
+}
+
 static void assert_keeps_its_mark(struct fixture *fix, const char *key, const char *value)
 {
     begin_marked(fix);
     set(fix, key, value);
-    upgrade(fix);
+    report_of_leader(fix);
     assert_int_equal(syncs.count, 0);
-    assert_int_equal(unsynced(fix), 1);
+    assert_true(unsynced(fix) & 2);
 }
 
-static void test_a_leader_that_waits_for_no_sync_keeps_its_mark(void **state)
+static void test_a_replica_that_waits_for_no_sync_keeps_its_mark(void **state)
 {
     assert_keeps_its_mark(*state, "flush.policy", "onroll");
 }
@@ -296,7 +306,7 @@ static void test_a_replica_that_cannot_move_to_another_disk_ends_its_mark(void *
 
     begin_marked(fix);
     set(fix, "storage", "disk2");
-    upgrade(fix);
+    report_of_leader(fix);
     end_sync(STI_OK);
     assert_int_equal(unsynced(fix), 0);
 }
@@ -304,26 +314,9 @@ static void test_a_replica_that_cannot_move_to_another_disk_ends_its_mark(void *
 static void test_a_follower_syncs_only_after_the_report_of_its_leader(void **state)
 {
     struct fixture *fix = *state;
-    uint8_t id[16];
-    size_t len = 0;
 
-    virtual_cluster_start(fix, CATALOG_LEVEL);
-    cl_create(fix, "t", cl_second, 1);
-    cl_move(fix, cl_second_self, 2);
-    virtual_host_run(vh, MOMENT_US);
-    join_isr(fix);
-    end_sync(STI_OK); /* of a new replica */
-
-    set(fix, "flush.policy", "commit");
-    assert_int_equal(syncs.count, 0);
-    assert_int_equal(unsynced(fix), 3);
-
-    const struct catalog_report report = {.partition_epoch = cl_agreed(fix, id).epoch,
-                                          .id = id,
-                                          .node = SECOND,
-                                          .incarnation = 100 + SECOND,
-                                          .keeps_syncing = true};
-    commit(fix, catalog_encode_synced(&report, 1, &len), &len);
+    begin_marked(fix);
+    report_of_leader(fix);
     assert_int_equal(unsynced(fix), 2);
 
     end_sync(STI_OK);
@@ -351,8 +344,8 @@ int main(void)
         TEST(a_failed_sync_or_report_is_repeated),
         TEST(a_sync_of_an_earlier_epoch_does_not_count),
         TEST(a_topic_in_memory_moves_without_a_sync),
-        TEST(a_leader_ends_its_mark_after_a_sync_and_not_before_the_level),
-        TEST(a_leader_that_waits_for_no_sync_keeps_its_mark),
+        TEST(a_leader_ends_its_mark_after_a_sync),
+        TEST(a_replica_that_waits_for_no_sync_keeps_its_mark),
         TEST(a_replica_that_must_move_to_memory_keeps_its_mark),
         TEST(a_replica_that_cannot_move_to_another_disk_ends_its_mark),
         TEST(a_follower_syncs_only_after_the_report_of_its_leader),

@@ -642,17 +642,10 @@ static void image_install(struct broker *broker, struct catalog_image *image)
         atomic_store(&broker->partitions->has_transactions, true);
     }
 
-    atomic_store(&broker->partitions->may_journal,
-                 catalog_level_finalized(image, CATALOG_LEVEL_SHARED_JOURNAL));
-
     /* Leaders must wait for the syncs of their followers in the roles of this image already. */
     bool nodes_sync = catalog_nodes_sync(image);
     bool syncs_change = atomic_exchange(&broker->partitions->nodes_sync, nodes_sync) != nodes_sync;
     advise_on_syncs(broker, image);
-
-    bool ends_marks =
-        broker->clustered && catalog_level_finalized(image, CATALOG_LEVEL_DEFAULT_SYNCS);
-    syncs_change |= atomic_exchange(&broker->partitions->may_end_marks, ends_marks) != ends_marks;
 
     pthread_mutex_lock(&broker->admin_mu);
     bool replays = !broker->clustered && !broker->topics->booted;

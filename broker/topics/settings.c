@@ -251,9 +251,8 @@ static int settings_rewrite(const struct broker *broker, const struct catalog_im
 /* ---- the entries ---------------------------------------------------------------------------- */
 
 /* Check a valid setting against what the cluster supports. */
-static int cluster_check(const struct broker *broker, const struct catalog_image *image,
-                         const struct catalog_setting *entry, const char *given,
-                         bool is_kafka_on_one_node, struct sti_err *err)
+static int cluster_check(const struct broker *broker, const struct catalog_setting *entry,
+                         const char *given, bool is_kafka_on_one_node, struct sti_err *err)
 {
     if (entry->value == NULL) {
         return STI_OK;
@@ -270,16 +269,6 @@ static int cluster_check(const struct broker *broker, const struct catalog_image
                            given, (unsigned long long)limit);
     }
 
-    /* During an upgrade, older nodes would not obey a new setting. */
-    const struct topic_feature *feature = topic_setting_find(entry->key)->needs;
-    if (feature == NULL) {
-        return STI_OK;
-    }
-
-    int rc = catalog_level_require(image, feature->level, feature->name, err);
-    if (rc != STI_OK) {
-        return sti_err_wrap(err, rc, "%s=%.40s", entry->key, given);
-    }
     return STI_OK;
 }
 
@@ -346,7 +335,7 @@ int broker_topic_settings_prepare(struct broker *broker, const struct catalog_im
         const char *given = entry->value;
         entry->value = topic_config_stored(entry->key, given, settings->texts[i]);
 
-        rc = cluster_check(broker, image, entry, given, settings->is_kafka_on_one_node, err);
+        rc = cluster_check(broker, entry, given, settings->is_kafka_on_one_node, err);
         if (rc == STI_OK && caller[0] != '\0') {
             rc = mode_authorize(broker, alter ? catalog_find(image, call->name) : NULL,
                                 call->request, entry, err);

@@ -338,7 +338,6 @@ static enum exposure partition_exposure(struct broker *broker, const struct cata
 
     /* Where marks never end, waiting for that would stop all commits. */
     bool is_marked = p->unsynced != 0 && broker->clustered &&
-                     catalog_level_finalized(image, CATALOG_LEVEL_DEFAULT_SYNCS) &&
                      catalog_replicas_sync(topic, catalog_default_syncs(image));
     bool in_memory = p->replica_count == 1 && is_in_memory(broker, topic, index);
     if (!is_marked && !in_memory) {

@@ -107,11 +107,6 @@ int broker_logout_run(struct broker *broker, const struct catalog_image *image,
                            "this token has no known expiry, so only its issuer can revoke it");
     }
 
-    rc = catalog_level_require(image, CATALOG_LEVEL_LOGOUTS, "logouts", err);
-    if (rc != STI_OK) {
-        return rc;
-    }
-
     change->version = image->access == NULL ? 0 : image->access->version;
     rc = room_make(image->access, principal, sti_now_ms(broker->host), change, err);
     if (rc != STI_OK) {

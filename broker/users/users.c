@@ -309,20 +309,6 @@ static void on_committed(struct broker_proposal *commit, int status, const struc
                 status == STI_E_STALE_EPOCH || (bootstrap && call->status == STI_OK));
 }
 
-/* An older node cannot load a rule for a subject that is a path or a URI. */
-static int rules_level_check(const struct catalog_image *image,
-                             const struct sti_access_command *command, struct sti_err *err)
-{
-    for (uint32_t i = 0; command->operation == STI_ACCESS_ADD_ACLS && i < command->acl_count; i++) {
-        const struct sti_acl *rule = command->acls[i];
-        if (rule->resource == STI_RESOURCE_TOPIC && strpbrk(rule->name, "/:") != NULL) {
-            return catalog_level_require(image, CATALOG_LEVEL_SUBJECT_RULES,
-                                         "rules for names with a slash or a colon", err);
-        }
-    }
-    return STI_OK;
-}
-
 /* Check a command, and collect its change or its results. */
 static int current_check(struct broker *broker, struct sti_access *call,
                          struct sti_auth_change *change)
@@ -344,10 +330,7 @@ static int current_check(struct broker *broker, struct sti_access *call,
         rc = broker_filters_run(broker, change, &call->err);
     } else {
         const struct sti_auth *auth = broker_managed_auth(broker);
-        rc = rules_level_check(image, command, &call->err);
-        if (rc == STI_OK) {
-            rc = auth->manage(broker->limits->auth.self, command, change, &call->err);
-        }
+        rc = auth->manage(broker->limits->auth.self, command, change, &call->err);
     }
 
     if (rc == STI_OK && command->operation == STI_ACCESS_DELETE_USER) {

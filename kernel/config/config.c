@@ -12,7 +12,6 @@
 #include "kernel/config/config_text.h"
 #include "kernel/config/foreign.h"
 #include "kernel/config/option.h"
-#include "kernel/config/retired.h"
 #include "lib/base/secret.h"
 
 /* One --set, or one call of kernel_config_override. */
@@ -32,10 +31,8 @@ struct kernel_config {
     size_t set_count;
     size_t override_count; /* the first of `sets` are from kernel_config_override */
     const char *const *builtins, *const *roots;
-    config_setting_t *plugins;    /* NULL: none */
-    const char *reader;           /* the plugin whose section is being read */
-    const char *default_host;     /* replaces wildcard addresses as a default; or NULL */
-    apr_array_header_t *warnings; /* of const char * */
+    config_setting_t *plugins; /* NULL: none */
+    const char *default_host;  /* replaces wildcard addresses as a default; or NULL */
 };
 
 enum { INSTANCE_NAME_MAX = 64 };
@@ -260,28 +257,6 @@ static const struct sti_option *find_option(const struct sti_option *const *tabl
     return NULL;
 }
 
-/* Find the option that a key sets. A retired option adds a warning.
- * @param removed  set to true if the key is accepted but has no effect; the result is then NULL */
-static const struct sti_option *resolve_key(struct kernel_config *config,
-                                            const struct sti_option *const *table, const char *key,
-                                            const char *where, bool *removed)
-{
-    *removed = false;
-    const struct sti_option *opt = find_option(table, key);
-    if (opt != NULL) {
-        return opt;
-    }
-
-    /* The file of an earlier release must still start the node after an upgrade. */
-    const struct kernel_retired *old = kernel_retired_find(config->reader, key);
-    if (old != NULL) {
-        APR_ARRAY_PUSH(config->warnings, const char *) = apr_psprintf(
-            config->pool, "%s has no effect: remove it, and see %s", where, old->instead);
-        *removed = true;
-    }
-    return NULL;
-}
-
 static const char *suggest_option(const char *key, const struct sti_option *const *table,
                                   bool has_file)
 {
@@ -309,13 +284,12 @@ static int apply_sets(struct kernel_config *config, apr_pool_t *pool, const char
 
         const char *key = set->path + len + 1;
         const char *where = set->where;
-        bool removed;
-        const struct sti_option *opt = resolve_key(config, table, key, where, &removed);
+        const struct sti_option *opt = find_option(table, key);
         set->used = true;
 
         /* `file` is in no table: kernel_config_instance_file has read it. */
         bool is_file = opt == NULL && has_file && strcmp(key, file_key) == 0;
-        if (removed || is_file) {
+        if (is_file) {
             continue;
         }
 
@@ -378,10 +352,9 @@ static int fill_group(struct kernel_config *config, apr_pool_t *pool, const char
         const char *at_path = apr_pstrcat(pool, path, ".", at->name, NULL);
         const char *where = place(config, pool, at, at_path);
 
-        bool removed;
-        const struct sti_option *opt = resolve_key(config, table, at->name, where, &removed);
+        const struct sti_option *opt = find_option(table, at->name);
         bool is_file = opt == NULL && has_file && strcmp(at->name, file_key) == 0;
-        if (removed || is_file) {
+        if (is_file) {
             continue;
         }
 
@@ -578,7 +551,6 @@ int kernel_config_read(apr_pool_t *pool, const char *path, const char *const *se
     config->path = apr_pstrdup(pool, path);
     config->builtins = builtins;
     config->roots = roots;
-    config->warnings = apr_array_make(pool, 0, sizeof(const char *));
 
     int status = kernel_config_text_read(pool, path, &config->text, err);
     if (status != STI_OK) {
@@ -749,8 +721,8 @@ void kernel_config_instance_remove(struct kernel_config *config, size_t i)
 }
 
 int kernel_config_section(struct kernel_config *config, apr_pool_t *pool, const char *section,
-                          const char *plugin, const struct sti_option *const *table,
-                          uint64_t conf_size, void **conf, struct sti_err *err)
+                          const struct sti_option *const *table, uint64_t conf_size, void **conf,
+                          struct sti_err *err)
 {
     static const char prefix[] = "plugins.";
     config_setting_t *group = config_setting_get_member(config_root_setting(&config->cfg), section);
@@ -760,7 +732,6 @@ int kernel_config_section(struct kernel_config *config, apr_pool_t *pool, const 
         group = config_setting_get_member(config->plugins, section + sizeof prefix - 1);
     }
 
-    config->reader = plugin;
     *conf = NULL;
     bool has_options = table != NULL && *table != NULL;
     void *filled = apr_pcalloc(pool, has_options ? conf_size : 0);
@@ -797,11 +768,6 @@ const char *kernel_config_where(struct kernel_config *config, apr_pool_t *pool, 
         return apr_pstrcat(pool, "--set ", path, NULL);
     }
     return at == NULL ? NULL : place(config, pool, at, path);
-}
-
-const char *kernel_config_warning(const struct kernel_config *config, int i)
-{
-    return i < config->warnings->nelts ? APR_ARRAY_IDX(config->warnings, i, const char *) : NULL;
 }
 
 void kernel_config_skip(struct kernel_config *config, const char *section)

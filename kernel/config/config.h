@@ -61,19 +61,16 @@ void kernel_config_instance_add(struct kernel_config *config, const char *instan
 void kernel_config_instance_remove(struct kernel_config *config, size_t i);
 
 /* Fill a struct of `conf_size` bytes from a section ("node", "plugins.storage_mmap"). A missing
- * section gives the defaults. *conf is NULL if `table` is NULL.
- * @param plugin  the name of the plugin that has this table, or "node"; see retired.h */
+ * section gives the defaults. *conf is NULL if `table` is NULL. */
 int kernel_config_section(struct kernel_config *config, apr_pool_t *pool, const char *section,
-                          const char *plugin, const struct sti_option *const *table,
-                          uint64_t conf_size, void **conf, struct sti_err *err);
+                          const struct sti_option *const *table, uint64_t conf_size, void **conf,
+                          struct sti_err *err);
 /* Accept a section without reading it. It belongs to an optional plugin that could not be loaded.
  */
 void kernel_config_skip(struct kernel_config *config, const char *section);
 /* The place where an option was set, as a prefix for messages. NULL: it has its default. */
 const char *kernel_config_where(struct kernel_config *config, apr_pool_t *pool, const char *section,
                                 const char *key);
-/* The i-th warning about a retired option in the sections read so far; NULL after the last one. */
-const char *kernel_config_warning(const struct kernel_config *config, int i);
 /* Fail if an override was not used by any section. */
 int kernel_config_finish(struct kernel_config *config, struct sti_err *err);
 

@@ -267,8 +267,8 @@ static int read_options(struct kernel_plan *plan, struct kernel_change *change, 
 
     /* Options that an instance has seen must stay valid until it is destroyed. */
     apr_pool_create(&change->pool, change->old->pool);
-    int status = kernel_config_section(plan->config, change->pool, change->section, desc->name,
-                                       desc->options, desc->conf_size, &change->conf, err);
+    int status = kernel_config_section(plan->config, change->pool, change->section, desc->options,
+                                       desc->conf_size, &change->conf, err);
     if (status != STI_OK) {
         change->conf = NULL;
     }
@@ -429,9 +429,8 @@ static int compare_all(struct kernel_plan *plan, struct sti_err *err)
     plan->changes[plan->count++] =
         (struct kernel_change){.name = "node", .section = "node", .reason = ""};
 
-    int status =
-        kernel_config_section(plan->config, plan->scratch, "node", "node", kernel_node_options,
-                              sizeof *plan->node_conf, &plan->changes[0].conf, err);
+    int status = kernel_config_section(plan->config, plan->scratch, "node", kernel_node_options,
+                                       sizeof *plan->node_conf, &plan->changes[0].conf, err);
     plan->node_conf = plan->changes[0].conf;
     if (status != STI_OK) {
         return status;
@@ -487,7 +486,7 @@ static int instance_make(struct kernel_plan *plan, apr_pool_t *pool,
         item->plugin.optional = false; /* otherwise a failure would end both instances */
     }
 
-    return kernel_config_section(plan->config, item->pool, item->section, item->plugin.desc->name,
+    return kernel_config_section(plan->config, item->pool, item->section,
                                  item->plugin.desc->options, item->plugin.desc->conf_size,
                                  &item->conf, err);
 }

@@ -93,8 +93,7 @@ static int fill(const char *text, const char *const *sets, struct conf *out, str
     write_file("main.cfg", text);
     int status = kernel_config_read(pool, main_path, sets, count, builtins, roots, &config, err);
     if (status == STI_OK) {
-        status = kernel_config_section(config, pool, "plugins.x", "metrics_prom", options,
-                                       sizeof *out, &conf, err);
+        status = kernel_config_section(config, pool, "plugins.x", options, sizeof *out, &conf, err);
     }
     if (status == STI_OK) {
         status = kernel_config_finish(config, err);
@@ -416,8 +415,8 @@ static int fill_root(const char *text, const char *const *sets, struct root_conf
     int status = kernel_config_read(pool, main_path, sets, sets == NULL ? 0 : 1, builtins, roots,
                                     &config, err);
     if (status == STI_OK) {
-        status = kernel_config_section(config, pool, "broker", "broker", root_options, sizeof *out,
-                                       &conf, err);
+        status =
+            kernel_config_section(config, pool, "broker", root_options, sizeof *out, &conf, err);
     }
     if (status == STI_OK) {
         status = kernel_config_finish(config, err);

@@ -373,11 +373,9 @@ int acl_manage(void *self, const struct sti_access_command *command, struct sti_
 {
     struct acl *acl = self;
     struct acl_state *state = acl_get(acl);
-    struct sti_access_command whole = {0}; /* an older broker passes a shorter struct */
 
-    memcpy(&whole, command, MIN(command->struct_size, sizeof whole));
     change->version = state->version;
-    int rc = run(&(struct acl_job){acl, atomic_load(&acl->conf), state, &whole, change}, err);
+    int rc = run(&(struct acl_job){acl, atomic_load(&acl->conf), state, command, change}, err);
     sti_shared_unref(&state->shared);
     return rc;
 }

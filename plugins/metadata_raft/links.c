@@ -327,7 +327,7 @@ static void put_addresses(const struct quorum *quorum, struct buffer *out)
     quorum_text_put(out, "");
 }
 
-/* Connect to each address of such a list. The response of an older version has none. */
+/* Connect to each address of such a list. */
 static void connect_addresses(struct quorum *quorum, struct cursor *in)
 {
     while (in->left > 0) {
@@ -346,7 +346,6 @@ static void on_call_of_member(struct quorum *quorum, const struct quorum_identit
 {
     quorum_bootstrap_called(quorum, caller);
 
-    /* The hello of an older version ends after the start, so it counts as having a leader. */
     (void)cursor_get_bytes(in, 2 * sizeof(uint64_t));
     bool is_leaderless = cursor_get8(in) == 1;
     if (!is_leaderless) {

@@ -227,8 +227,6 @@ void quorum_report_put(struct quorum *quorum, uint64_t raft_id, struct cursor *i
     }
 }
 
-/* A node of an older version sends no report, and counts as one with an empty log. Otherwise a node
- * that is moved and upgraded at once would wait for the upgrade of all others. */
 void quorum_report_get(struct quorum *quorum, struct quorum_link *link, struct cursor *in)
 {
     struct quorum_report *report = &link->report;

@@ -216,7 +216,7 @@ const struct advice advice[] = {
     {"followers_unsynced", false,
      "Consumers can read records before they are synced, and a power failure together with the "
      "loss of a disk can take acknowledged ones.",
-     "Upgrade that node if it runs 0.6.0, and start it if it is down. Give it the default "
+     "Start that node if it is down. Give it the default "
      "broker.flush_policy, and a default storage on a disk."},
     {"late_records", false, "These records take disk space for one more retention period.",
      "If their timestamps should decide, as in Kafka, run "
@@ -366,10 +366,7 @@ const struct advice advice[] = {
      "Set broker.rack on each and restart it, then run `streamit topic reassign --balance`."},
     {"versions", false, "New features are off, and mixed versions are tested for upgrades only.",
      "Upgrade the other nodes, then run `streamit cluster finalize-upgrade`."},
-    {"not_finalized", false,
-     "The features and protections of the higher levels are off. Below level 8, partitions do not "
-     "share their syncs, so writes to many partitions are slower. Queues without a dead-letter "
-     "topic also drop the records that run out of deliveries, and a logout is refused.",
+    {"not_finalized", false, "The features and protections of the higher levels are off.",
      "Run `streamit cluster finalize-upgrade` when you no longer want to go back to the old "
      "version."},
     {"no_authentication", false, "Everybody who can connect may read, write and delete topics.",

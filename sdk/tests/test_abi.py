@@ -131,7 +131,7 @@ class Gate(harness.TestCase):
     def test_each_kind_of_break_fails(self):
         for rows in BREAKS[0::2], BREAKS[1::2]:  # two runs, because some rows change the same text
             answer = self.gate(self.sdk_with(*rows))
-            self.assertIn("These changes break plugins that were built for ABI 1.4", answer)
+            self.assertIn("These changes break plugins that were built for ABI 1.5", answer)
             for row in rows:
                 self.assertIn(row[3], answer)
 
@@ -220,8 +220,8 @@ class FrozenHeaders(harness.TestCase):
         )
         os.chmod(self.path(f"{name}.so"), 0o644)
 
-    def test_plugins_from_the_headers_of_1_4_run_in_this_node(self):
-        shutil.copytree(SDK / "abi/1.4/include", self.path("include"))
+    def test_plugins_from_the_headers_of_1_5_run_in_this_node(self):
+        shutil.copytree(SDK / "abi/1.5/include", self.path("include"))
         # Helpers become a part of the plugin, so they are compiled with the frozen headers too.
         os.makedirs(self.path("include/lib/base"))
         for name in ("assert.h", "hash.h", "xalloc.h"):

@@ -127,28 +127,19 @@ class Crashes(moves.MoveCase):
             self.stream.stop()
             self.check()
 
-    def test_the_journal_needs_its_feature_level_and_shows_in_a_dump(self):
-        syncs = 'streamit_storage_syncs_total{storage="storage_mmap"}'
-        for level in (7, 8):
-            self.server.daemon, self.server.prefix = harness.FAULT_DAEMON, ["env", f"STREAMIT_FEATURE_LEVEL={level}"]
-            self.server.start()
-            if level == 7:
-                self.create("flush.policy=commit")
-                stream = moves.Stream(self.server)
-            else:
-                self.ask("cluster", "finalize-upgrade")
-            with grpc_client.Client(self.server) as client:
-                for _ in range(5):
-                    stream.send(client)
-            self.assertEqual(self.server.metric(syncs) >= 5, level == 7)
-            self.server.kill()
-            dumped = subprocess.run(
-                [harness.CLI, "dump", self.server.data_dir],
-                stdout=subprocess.PIPE,
-                stderr=subprocess.STDOUT,
-                check=True,
-            )
-            self.assertIn(b"../journal", dumped.stdout)
+    def test_small_appends_use_the_journal_which_shows_in_a_dump(self):
+        self.server.start()
+        self.create("flush.policy=commit")
+        stream = moves.Stream(self.server)
+        with grpc_client.Client(self.server) as client:
+            for _ in range(5):
+                stream.send(client)
+        self.assertLess(self.server.metric('streamit_storage_syncs_total{storage="storage_mmap"}'), 5)
+        self.server.kill()
+        dumped = subprocess.run(
+            [harness.CLI, "dump", self.server.data_dir], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=True
+        )
+        self.assertIn(b"../journal", dumped.stdout)
 
 
 if __name__ == "__main__":

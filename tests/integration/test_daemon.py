@@ -337,14 +337,8 @@ class Running(harness.TestCase):
                     self.assertEqual(client.connect_ex((address, int(port))), 0, (name, address))
 
     def test_all_options_of_the_last_release_are_accepted(self):
-        node = self.node(config=os.path.join(harness.ROOT, "tests/upgrade/reference-0.6.0.cfg")).start()
-        [warning] = node.events("option_retired")
-        self.assertRegex(warning["message"], r"cfg:\d+: plugins.storage_mmap.journal_min_partitions has no effect")
+        node = self.node(config=os.path.join(harness.ROOT, "tests/upgrade/reference-0.7.0.cfg")).start()
         self.cli(node, "reload")
-        self.assertIn(
-            "unknown option",
-            self.daemon("--config", harness.CONFIG, "--check", "--set=node.journal_min_partitions=4").err,
-        )
 
     def test_only_the_engine_without_limits_warns(self):
         for name, warns in ("transport_grpc", False), ("transport_grpc_core", True):

@@ -3,9 +3,7 @@
 
 import base64
 import json
-import os
 import random
-import unittest
 import uuid
 
 import harness
@@ -322,15 +320,6 @@ class Rights(SecuredNodeCase):
         self.assertEqual(eve.refusal("hr%2Fnew.avsc", V1)["error_code"], 40301)
         caller.call("AddAcls", acls=[rule("User:eve", "write", "topic", "hr/new.avsc")])
         eve.register("hr%2Fnew.avsc", V1)
-
-    @unittest.skipUnless(os.path.exists(harness.FAULT_DAEMON), "this needs a build with fault points")
-    def test_older_nodes_could_not_read_a_rule_for_a_path(self):
-        node = self.node(config=self.config(options="allow_plaintext = true;"))
-        node.daemon, node.prefix = harness.FAULT_DAEMON, ["env", "STREAMIT_FEATURE_LEVEL=7"]
-        admin = self.caller(node.start(), tls=False).login("admin")
-
-        codes = [admin.code("AddAcls", acls=[rule("User:*", "write", "topic", name)]) for name in ("a/b", "a:*", "a")]
-        self.assertEqual(codes, ["UNSUPPORTED", "UNSUPPORTED", "OK"])
 
 
 if __name__ == "__main__":

@@ -2,9 +2,7 @@
 """A logout revokes one token: in each spelling, on each port and node, and after restarts."""
 
 import base64
-import os
 import time
-import unittest
 
 import cluster
 import harness
@@ -95,13 +93,6 @@ class Node(LogoutCase, IdentityCase):
         caller.token = self.token(jti="more")
         self.assertEqual([caller.code("Logout"), caller.code("ListTopics")], ["RESOURCE_EXHAUSTED", "OK"])
         self.assertEqual(self.new_login(node, "admin").code("Logout"), "OK")
-
-    @unittest.skipUnless(os.path.exists(harness.FAULT_DAEMON), "this needs a build with fault points")
-    def test_older_nodes_could_not_read_it(self):
-        node = self.node(config=self.config())
-        node.daemon, node.prefix = harness.FAULT_DAEMON, ["env", "STREAMIT_FEATURE_LEVEL=7"]
-        admin = self.new_login(node.start(), "admin")
-        self.assertEqual([admin.code("Logout"), admin.code("ListTopics")], ["UNSUPPORTED", "OK"])
 
 
 class Cluster(LogoutCase, cluster.ClusterCase):

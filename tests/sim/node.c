@@ -487,13 +487,12 @@ uint32_t sim_node_voters(const struct sim_node *node)
 static bool has_unsynced(const struct broker *broker)
 {
     const struct catalog_image *image = catalog_get(broker->catalog);
-    bool may_report =
-        broker->clustered && catalog_level_finalized(image, CATALOG_LEVEL_DEFAULT_SYNCS);
     struct catalog_cursor at = {0};
     uint32_t marked = 0;
 
     for (const struct catalog_topic *topic; (topic = catalog_next(image, &at)) != NULL;) {
-        bool syncs = may_report && catalog_replicas_sync(topic, catalog_default_syncs(image));
+        bool syncs =
+            broker->clustered && catalog_replicas_sync(topic, catalog_default_syncs(image));
         for (int32_t i = 0; syncs && i < topic->partition_count; i++) {
             marked |= catalog_next_to_sync(&topic->partitions[i]);
         }

@@ -36,8 +36,8 @@ class Open(Folders):
             plugin_data.write_on(self, leader("mixed"), written["plugins"])
 
     def check_level(self, node, written):
-        """Data keeps its level. Older data gets that of 0.6.0 by itself: a higher one would close the way back."""
-        self.assertEqual(self.level(node), written.get("level", 7))
+        """Data keeps its level. Older data gets that of 0.7.0 by itself: a higher one would close the way back."""
+        self.assertEqual(self.level(node), max(written.get("level", 0), 8))
 
     def test_standalone(self):
         """The folder of a node that was stopped."""

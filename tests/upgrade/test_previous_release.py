@@ -1,9 +1,10 @@
 #!/usr/bin/env tests/python
 """A cluster of the previous release is upgraded node by node under load, and then goes back in the same way.
-After a second upgrade it finalizes the feature level.
+It begins at the feature level before that of its release, as if its last upgrade had not been finalized.
 
 The previous release is built from the history of this clone in BUILD-previous, which stays for the next run.
-STREAMIT_OLD_BUILD names another build folder instead. The nodes keep the configuration of the previous release.
+STREAMIT_OLD_BUILD names another build with fault points instead. The nodes keep the configuration of the previous
+release.
 """
 
 import os
@@ -17,7 +18,7 @@ import harness
 from cluster_load import LoadCase
 from registry_case import Api, instances, record
 
-PREVIOUS_VERSION, PREVIOUS_COMMIT = "0.6.0", "8467d28a7"
+PREVIOUS_VERSION, PREVIOUS_COMMIT = "0.7.0", "92539b8ba"
 
 
 def build_previous():
@@ -31,7 +32,8 @@ def build_previous():
     subprocess.run(["tar", "--extract", "--no-same-owner", "-C", source], input=archive.stdout, check=True)
 
     build = os.path.join(source, "build")
-    subprocess.run(["cmake", "-S", source, "-B", build, "-G", "Ninja", "--log-level=WARNING"], check=True)
+    options = "-G", "Ninja", "--log-level=WARNING", "-DSTREAMIT_FAULTS=ON"  # for STREAMIT_FEATURE_LEVEL
+    subprocess.run(["cmake", "-S", source, "-B", build, *options], check=True)
     subprocess.run(["ninja", "--quiet", "-C", build, "node"], check=True)
     return build
 
@@ -50,10 +52,8 @@ class PreviousRelease(data_folders.Folders, LoadCase):
     def versions(self, nodes):
         return {[line for line in node.logs() if line["event"] == "ready"][-1]["version"] for node in nodes.running}
 
-    def policies(self, nodes):
-        """The flush.policy that the nodes give the topic of the load, which has no setting of its own."""
-        found = [nodes.ask("topic", "describe", "t", server=node.server) for node in nodes.running]
-        return {each["config"]["flush.policy"]["value"] for each in found}
+    def levels(self, nodes):
+        return {nodes.ask("cluster", "describe", server=node.server)["feature_level"] for node in nodes.running}
 
     def use_previous(self):
         """Let new nodes run the previous release. Returns its daemon and the current one."""
@@ -77,33 +77,19 @@ class PreviousRelease(data_folders.Folders, LoadCase):
             harness.until("the registry responds", lambda: api.call("GET", "/subjects")[0] == 200)
             return api
 
-        # The previous release takes these for two schemas.
-        texts = '{"type": "int", "a": 1, "b": 2}', '{"type": "int", "b": 2, "a": 1}'
-        self.assertEqual([connect(nodes[1]).register("s", text) for text in texts], [1, 2])
+        ids = {"first": connect(nodes[1]).register("first", record(first="int"))}
         nodes.wait_in_sync("_schemas")
         self.assertEqual(nodes[2].stop(), 0)
         nodes[2].daemon = daemon
         nodes[2].start()
         nodes.wait_in_sync("_schemas")
+
         old, new = connect(nodes[1]), connect(nodes[2])
-        self.assertEqual([new.register("s", text) for text in texts], [1, 2])
-
-        guid, metadata = "0b7e6a52-0000-4f08-9a64-d2c5e8f71b39", {"properties": {"owner": "shop"}}
-        new.ok("PUT", "/config/s", {"compatibilityPolicy": "LENIENT"})
-        new.ok("PUT", "/mode/in", {"mode": "IMPORT"})
-        new.register("in", record(a="int"), id=10, guid=guid, metadata=metadata)
-        self.assertEqual(old.register("plain", record(a="int")), 11)
-        before = new.get("/schemas?deleted=true")
-
-        # The old node writes these records again, and must keep what it does not know.
-        old.ok("PUT", "/config/s", {"compatibility": "FULL"})
-        old.ok("DELETE", "/subjects/in/versions/1")
-        self.assertEqual(new.get("/config/s"), {"compatibilityLevel": "FULL", "compatibilityPolicy": "LENIENT"})
-        self.assertEqual(new.get(f"/schemas/guids/{guid}")["metadata"], metadata)
-        self.assertEqual(len({row["guid"] for row in before}), 4)
-        for row in before:
-            self.assertEqual(new.get(f"/schemas/guids/{row['guid']}/ids"), [{"context": ".", "id": row["id"]}])
-            self.assertEqual(old.get(f"/schemas/ids/{row['id']}")["schema"], row["schema"])
+        for name, api in zip("abcd", (new, old, new, old)):
+            ids[name] = api.register(name, record(**{name: "int"}))
+        self.assertEqual(len(set(ids.values())), len(ids))
+        for api in old, new:
+            self.assertEqual({name: api.register(name, record(**{name: "int"})) for name in ids}, ids)
 
     def test_upgrade_and_back(self):
         old, new = self.use_previous()
@@ -111,27 +97,26 @@ class PreviousRelease(data_folders.Folders, LoadCase):
         def leader(topic):
             return nodes.leader(topic, 0)
 
-        nodes, load = self.loaded(sets=data_folders.SETS + data_folders.SNAPSHOTS[1])
+        with mock.patch.dict(os.environ, STREAMIT_FEATURE_LEVEL="7"):
+            nodes, load = self.loaded(sets=data_folders.SETS + data_folders.SNAPSHOTS[1])
+        self.roll(nodes, load, old, [])
+        self.assertEqual(self.levels(nodes), {7})
         self.assertEqual(self.versions(nodes), {PREVIOUS_VERSION})
-        self.assertEqual(self.policies(nodes), {"onroll"})
         written = self.write(nodes.servers, leader, 3, restart=lambda: None)
 
         self.roll(nodes, load, new, written["settings"])
         for node in nodes.running:  # until a release, both programs report the same version
             self.assertTrue(os.path.samefile(f"/proc/{node.process.pid}/exe", new))
-        self.assertEqual(self.policies(nodes), {"commit"}, "the new default needs no finalization")
+        self.assertEqual(self.levels(nodes), {8})
         self.check(nodes.servers, leader, written)
         self.write_on(nodes.servers, leader, written)
 
         self.roll(nodes, load, old, written["settings"])
         self.assertEqual(self.versions(nodes), {PREVIOUS_VERSION})
-        self.assertEqual(self.policies(nodes), {"onroll"})
         self.check(nodes.servers, leader, written)
         self.assertEqual([row["value"] for row in self.read(nodes.servers, "stamped", "--group", "readers")], ["new"])
 
         self.roll(nodes, load, new, written["settings"])
-        self.cli(nodes.servers, "cluster", "finalize-upgrade")
-        load.wait_progress()
         self.settle(nodes, load)
         self.assertEqual((load.history.refused, load.history.unknown), ({}, {}))
 

@@ -35,7 +35,7 @@ enum group_queue_fate {
     GROUP_QUEUE_REJECTED = 1,  /* it needs a dead letter, because a worker has rejected it */
     GROUP_QUEUE_EXHAUSTED = 2, /* it needs a dead letter, because its deliveries are used up */
     /* Likewise, but the group had no dead-letter topic. It waits for an operator, and counts as
-     * finished in offsets and lags. It needs CATALOG_LEVEL_FAILED_RECORDS. */
+     * finished in offsets and lags. */
     GROUP_QUEUE_FAILED = 3
 };
 
