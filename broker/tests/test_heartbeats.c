@@ -236,6 +236,31 @@ static void members_do_not_pause_faster_than_they_are_stored(void **state)
     assert_int_equal(reader_poll(fix, &r[1]), STI_OK);
 }
 
+/* The expression has the form that franz-go sends. The topics are as new as they can be. */
+static void an_expression_gets_every_topic_that_is_created_around_its_join(void **state)
+{
+    struct sti_group_heartbeat beat = {.struct_size = sizeof beat,
+                                       .regex = ".*(?:(?:__consumer_offsets)|(?:a-orders)).*"};
+    struct fixture *fix = *state;
+    struct reader r;
+
+    assert_int_equal(fix_create(fix, "a-orders", 1, NULL, NULL), STI_OK);
+    assert_int_equal(fix_create(fix, "a-orders-v2", 1, NULL, NULL), STI_OK);
+    kafka_init(&r, "k");
+    r.call.heartbeat = &beat;
+    r.call.topics = NULL;
+    r.call.topic_count = 0;
+    assert_int_equal(reader_poll(fix, &r), STI_OK);
+    assert_int_equal(r.call.owned_count, 2 + INTERNAL_PARTITIONS);
+
+    assert_int_equal(fix_create(fix, "b-orders", 1, NULL, NULL), STI_OK);
+    assert_int_equal(fix_create(fix, "a-orders-v3", 1, NULL, NULL), STI_OK);
+    assert_int_equal(fix_delete(fix, "b-orders"), STI_OK);
+    virtual_host_run(vh, 2 * TICK_US);
+    assert_int_equal(reader_poll(fix, &r), STI_OK);
+    assert_int_equal(r.call.owned_count, 3 + INTERNAL_PARTITIONS);
+}
+
 static void a_pause_changes_nothing_else(void **state)
 {
     struct sti_group_heartbeat all = {.struct_size = sizeof all, .regex = "(", .assignor = "none"};
@@ -627,6 +652,7 @@ int main(void)
         TEST(in_a_mixed_group_only_other_members_get_start_offsets),
         TEST(a_pause_changes_nothing_else),
         TEST(repeated_pauses_of_the_node_do_not_keep_a_dead_member),
+        TEST(an_expression_gets_every_topic_that_is_created_around_its_join),
         TEST(a_search_in_slices_finds_all_topics_while_they_change),
         TEST(a_search_is_repeated_when_the_plugin_has_loaded_new_rules),
         TEST(a_member_is_removed_when_new_rules_hide_its_topic),
