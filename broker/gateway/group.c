@@ -39,6 +39,7 @@ struct sti_gateway_partition {
     struct gateway_member *owner;
     struct gateway_position *position; /* NULL while it is not read */
     void *state;                       /* the client's */
+    bool is_held;                      /* it is assigned, but may be of a copy */
     bool is_announced;                 /* between `assigned` and `revoked` */
     bool has_uncommitted;              /* the client has not committed `taken` */
     struct member_mark taken;          /* after the last record that the client has taken */
@@ -55,6 +56,11 @@ static struct gateway_member *owner_of(struct member *member)
 static struct sti_gateway_partition *handle_of(struct member_partition *partition)
 {
     return STI_CONTAINER_OF(partition, struct sti_gateway_partition, in_group);
+}
+
+static bool has_topics(const struct gateway_pattern *pattern)
+{
+    return pattern->by_id.count > pattern->waiting_count;
 }
 
 /* The callbacks of the client, or none after `unsubscribe`. */
@@ -106,6 +112,15 @@ static void read_start(struct member *member, struct member_partition *in_group)
     struct sti_gateway_partition *partition = handle_of(in_group);
     struct sti_err err;
 
+    /* The group knows topics by name. So it can assign a copy that has just replaced a topic, before
+     * the pattern has seen that. */
+    const struct gateway_match *match =
+        gateway_pattern_find(owner->subscription->pattern, in_group->topic_id);
+    partition->is_held = owner->client->scope->skips_copies && (match == NULL || match->waits);
+    if (partition->is_held) {
+        return;
+    }
+
     struct gateway_position *position = gateway_position_new(
         owner->client, owner->subscription, partition->topic, in_group->topic_id,
         in_group->partition, MAX(in_group->confirmed.offset, 0), &err);
@@ -131,6 +146,7 @@ static void read_stop(struct member *member, struct member_partition *in_group)
 {
     struct sti_gateway_partition *partition = handle_of(in_group);
 
+    partition->is_held = false;
     if (partition->position != NULL) {
         gateway_position_free(partition->position);
         partition->position = NULL;
@@ -207,6 +223,10 @@ void gateway_group_skip(struct gateway_position *position, int64_t log_start)
 /* Look for deleted records also in a paused partition, and let the commit follow. */
 static void partition_follow(struct sti_gateway_partition *partition, bool checks)
 {
+    if (partition->is_held) {
+        read_start(&partition->owner->member, &partition->in_group);
+    }
+
     struct gateway_position *position = partition->position;
     if (position == NULL) {
         return;
@@ -344,7 +364,9 @@ static bool call_begin(struct member *member, enum member_call call)
     if (call == MEMBER_POLL) {
         owner->change_count = pattern->change_count;
         LIST_FOR_EACH (match, &pattern->matches, struct gateway_match, node) {
-            topics[request.topic_count++] = match->name;
+            if (!match->waits) {
+                topics[request.topic_count++] = match->name;
+            }
         }
     }
 
@@ -530,7 +552,7 @@ static int member_run(struct gateway_member *owner, bool checks)
     }
 
     /* The coordinator has no members without topics. */
-    if (owner->is_leaving || list_is_empty(&pattern->matches)) {
+    if (owner->is_leaving || !has_topics(pattern)) {
         member_end(member, NULL);
     }
     if (!member->is_ending && owner->change_count != pattern->change_count) {
@@ -553,12 +575,12 @@ void gateway_group_poll(struct sti_gateway_client *client,
                         struct gateway_subscription *subscription, bool checks)
 {
     struct gateway_member *owner = subscription->member;
-    bool has_topics = subscription->is_confirmed && !list_is_empty(&subscription->pattern->matches);
+    bool may_join = subscription->is_confirmed && has_topics(subscription->pattern);
 
     if (subscription->is_removed || client->is_closed || client->end.code != STI_OK) {
         owner->is_leaving = true;
     }
-    if (!owner->is_active && !owner->is_leaving && has_topics) {
+    if (!owner->is_active && !owner->is_leaving && may_join) {
         join(owner);
     }
 

@@ -29,6 +29,7 @@ struct gateway_scope {
     uint32_t rights;              /* STI_RIGHT_* */
     struct broker_regex *pattern; /* or NULL */
     char *group;                  /* or NULL */
+    bool skips_copies;            /* STI_GATEWAY_SKIPS_COPIES */
     size_t topic_count;
     char *topics[];
 };
@@ -136,6 +137,7 @@ struct gateway_match {
     struct list_node node;
     struct hash_node by_id;
     int32_t position_count;
+    bool waits; /* it is a copy, and the client's group leaves it out */
     uint8_t id[16];
     char name[];
 };
@@ -144,6 +146,7 @@ struct gateway_match {
 struct gateway_pattern {
     struct list matches;
     struct hash_table by_id;
+    size_t waiting_count;  /* the matches with `waits` */
     uint64_t change_count; /* of `matches` */
     uint64_t check_us;     /* the client's, when the matches were last checked */
     uint64_t known_index;  /* a topic that was created after this metadata index is new */
@@ -331,6 +334,9 @@ void gateway_position_free(struct gateway_position *position);
 int gateway_pattern_new(const char *expression, struct gateway_pattern **out, struct sti_err *err);
 /* Call it after the positions are freed. NULL is ignored. */
 void gateway_pattern_free(struct sti_gateway_client *client, struct gateway_pattern *pattern);
+/* The match with this topic ID, or NULL. */
+const struct gateway_match *gateway_pattern_find(const struct gateway_pattern *pattern,
+                                                 const uint8_t id[16]);
 /* Make the matches and their positions follow the rules and the cluster state. Only in a poll.
  * @return STI_OK; STI_E_THROTTLED (call again), STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY */
 int gateway_pattern_refresh(struct sti_gateway_client *client,

@@ -10,6 +10,7 @@
 #include "broker/common/regex.h"
 #include "broker/gateway/internal.h"
 #include "broker/groups/subscriptions/subscriptions.h"
+#include "broker/topics/topics.h"
 #include "lib/base/siphash.h"
 #include "lib/base/xalloc.h"
 
@@ -49,6 +50,7 @@ static void match_free(struct sti_gateway_client *client, struct gateway_pattern
 {
     hash_table_remove(&pattern->by_id, &match->by_id);
     list_remove(&match->node);
+    pattern->waiting_count -= match->waits;
     pattern->change_count++;
     pool_give(client->account, match_size(match->name));
     free(match);
@@ -74,6 +76,35 @@ static bool may_read(struct sti_gateway_client *client, const char *topic)
     return gateway_scope_check(client, STI_OP_READ, topic, NULL) == STI_OK &&
            broker_is_authorized(client->broker, &client->request, STI_OP_READ, STI_RESOURCE_TOPIC,
                                 topic);
+}
+
+/* Keep a topic from a plugin's group while it is a copy, and hand it over when it is opened. */
+static void match_follow_mode(const struct sti_gateway_client *client,
+                              const struct gateway_subscription *subscription,
+                              struct gateway_match *match, const struct catalog_topic *topic)
+{
+    struct gateway_pattern *pattern = subscription->pattern;
+    bool waits =
+        subscription->member != NULL && client->scope->skips_copies && broker_topic_is_copy(topic);
+    if (waits == match->waits) {
+        return;
+    }
+
+    match->waits = waits;
+    pattern->waiting_count = waits ? pattern->waiting_count + 1 : pattern->waiting_count - 1;
+    pattern->change_count++;
+
+    const char *group = client->scope->group;
+    if (waits) {
+        sti_log(client->broker->host, STI_LOG_INFO, "forwarder_waits",
+                "the topic is a copy (append.mode=mirror), so it is not forwarded until it is "
+                "opened for producers. For a permanent copy, set the option forward_copies",
+                STI_F_STR("group", group), STI_F_STR("topic", topic->name));
+    } else {
+        sti_log(client->broker->host, STI_LOG_INFO, "forwarder_takes_over",
+                "the copy was opened for producers, and is forwarded from the group's offsets on",
+                STI_F_STR("group", group), STI_F_STR("topic", topic->name));
+    }
 }
 
 /* Add a position for each partition that the match lacks. */
@@ -111,6 +142,7 @@ static int match_add(struct sti_gateway_client *client, struct gateway_subscript
         xalloc_fail();
     }
     pattern->change_count++;
+    match_follow_mode(client, subscription, match, topic);
 
     /* A new topic has only new records. One that a new rule has opened may have years of them. */
     bool is_new = catalog_created_index(topic) > pattern->known_index;
@@ -118,14 +150,15 @@ static int match_add(struct sti_gateway_client *client, struct gateway_subscript
                       is_new ? STI_FROM_START : subscription->from, err);
 }
 
-static bool is_matched(const struct gateway_pattern *pattern, const struct catalog_topic *topic)
+const struct gateway_match *gateway_pattern_find(const struct gateway_pattern *pattern,
+                                                 const uint8_t id[16])
 {
-    HASH_FOR_BUCKET (match, &pattern->by_id, match_hash(topic->id), struct gateway_match, by_id) {
-        if (memcmp(match->id, topic->id, sizeof match->id) == 0) {
-            return true;
+    HASH_FOR_BUCKET (match, &pattern->by_id, match_hash(id), struct gateway_match, by_id) {
+        if (memcmp(match->id, id, sizeof match->id) == 0) {
+            return match;
         }
     }
-    return false;
+    return NULL;
 }
 
 /* Drop the matches that were deleted or are forbidden now, and let the others grow. */
@@ -137,6 +170,7 @@ static int matches_check(struct sti_gateway_client *client,
         const struct catalog_topic *topic = catalog_find_id(image, match->id);
 
         if (topic != NULL && may_read(client, match->name)) {
+            match_follow_mode(client, subscription, match, topic);
             int rc = match_grow(client, subscription, match, topic->partition_count, STI_FROM_START,
                                 err);
             if (rc != STI_OK) {
@@ -198,8 +232,8 @@ static int search_continue(struct sti_gateway_client *client,
         steps += VISIT_STEPS;
         bool is_old =
             pattern->since_index > 0 && catalog_created_index(topic) <= pattern->since_index;
-        if (is_old || gateway_topic_is_hidden(topic->name) || is_matched(pattern, topic) ||
-            !may_read(client, topic->name)) {
+        if (is_old || gateway_topic_is_hidden(topic->name) ||
+            gateway_pattern_find(pattern, topic->id) != NULL || !may_read(client, topic->name)) {
             continue;
         }
 

@@ -37,13 +37,21 @@ void gateway_scope_free(struct gateway_scope *scope)
     free(scope);
 }
 
+static uint64_t flags_of(const struct sti_gateway_plugin *plugin)
+{
+    return plugin->struct_size >= sizeof *plugin ? plugin->flags : 0;
+}
+
 static int plugin_check(const struct sti_gateway_plugin *plugin, struct sti_err *err)
 {
-    if (plugin->struct_size < sizeof *plugin || plugin->instance == NULL ||
+    if (plugin->struct_size < offsetof(struct sti_gateway_plugin, flags) ||
+        plugin->instance == NULL ||
         !principal_name_is_valid(plugin->instance, STI_PRINCIPAL_MAX - strlen(PRINCIPAL_PLUGIN)) ||
-        (plugin->rights & ~(uint32_t)RIGHTS_ALL) != 0) {
-        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                           "a plugin needs struct_size, its instance name, and only known rights");
+        (plugin->rights & ~(uint32_t)RIGHTS_ALL) != 0 ||
+        (flags_of(plugin) & ~(uint64_t)STI_GATEWAY_SKIPS_COPIES) != 0) {
+        return sti_err_set(
+            err, STI_E_INVALID_ARGUMENT,
+            "a plugin needs struct_size, its instance name, and only known rights and flags");
     }
 
     for (size_t i = 0; plugin->topics != NULL && plugin->topics[i] != NULL; i++) {
@@ -83,6 +91,7 @@ int gateway_scope_new(const struct sti_gateway_plugin *plugin, struct gateway_sc
     scope->rights = plugin->rights;
     scope->pattern = pattern;
     scope->group = plugin->group == NULL ? NULL : xcheck(strdup(plugin->group));
+    scope->skips_copies = (flags_of(plugin) & STI_GATEWAY_SKIPS_COPIES) != 0;
     scope->topic_count = count;
     for (size_t i = 0; i < count; i++) {
         scope->topics[i] = xcheck(strdup(plugin->topics[i]));

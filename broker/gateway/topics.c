@@ -55,8 +55,7 @@ bool gateway_is_mirrored(void *self, const char *topic)
     }
 
     const struct catalog_image *image = catalog_get(broker->catalog);
-    const char *mode = catalog_setting(catalog_find(image, topic), TOPIC_CONFIG_APPEND_MODE, NULL);
-    bool is_mirrored = mode != NULL && strcmp(mode, "mirror") == 0;
+    bool is_mirrored = broker_topic_is_copy(catalog_find(image, topic));
     catalog_unref(image);
     return is_mirrored;
 }

@@ -10,6 +10,7 @@
 #include <sys/param.h>
 
 #include "broker/groups/commits.h"
+#include "broker/groups/copied_offsets.h"
 #include "broker/groups/lost_offsets.h"
 #include "broker/groups/queue_groups.h"
 #include "broker/groups/requests.h"
@@ -450,8 +451,9 @@ static size_t offsets_admit(struct group_shard *shard, struct consumer_group *gr
 }
 
 /* Check that the caller may commit. @param member  out: its member, or NULL */
-static int committer_check(const struct consumer_group *group, const struct sti_group_call *call,
-                           const struct group_member **member, struct sti_err *err)
+static int committer_check(struct broker *broker, const struct consumer_group *group,
+                           const struct sti_group_call *call, const struct group_member **member,
+                           struct sti_err *err)
 {
     bool of_member = is_set(call->member_id);
     *member = group == NULL || !of_member ? NULL : group_find_member(group, call->member_id);
@@ -459,8 +461,14 @@ static int committer_check(const struct consumer_group *group, const struct sti_
         return sti_err_set(err, STI_E_UNKNOWN_MEMBER, "group %.80s has no member %.80s",
                            call->group, call->member_id);
     }
-    if (group != NULL && !of_member && group->member_count > 0 &&
-        group_transaction_of(call) == NULL) {
+    if (group == NULL || of_member || group_transaction_of(call) != NULL) {
+        return STI_OK;
+    }
+
+    if (group_commits_copies(broker, group, call)) {
+        return group_copies_check(broker, group, call, err);
+    }
+    if (group->member_count > 0) {
         return sti_err_set(err, STI_E_PRECONDITION,
                            "group %.80s has members: only they commit offsets", call->group);
     }
@@ -578,7 +586,7 @@ static int commit_begin(struct group_shard *shard, struct sti_group_call *call, 
             report_unknown_partitions(shard, call);
         }
     } else {
-        rc = committer_check(group, call, &member, err);
+        rc = committer_check(shard->broker, group, call, &member, err);
     }
 
     if (rc == STI_OK && group != NULL && group->deleting) {

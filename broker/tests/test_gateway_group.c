@@ -69,13 +69,14 @@ static void on_skipped(void *user, void *state, int64_t first, int64_t end)
     device_note(user, "%s:%d..%d ", ((struct slot *)state)->name, (int)first, (int)end);
 }
 
-static void sink_open(struct fixture *fix, struct sink *self, const char *pattern)
+static void sink_open(struct fixture *fix, struct sink *self, const char *pattern, uint64_t flags)
 {
     const struct sti_gateway_plugin plugin = {.struct_size = sizeof plugin,
                                               .rights = STI_RIGHT_READ,
                                               .instance = "sink",
                                               .pattern = pattern,
-                                              .group = GROUP};
+                                              .group = GROUP,
+                                              .flags = flags};
     struct sti_gateway_callbacks callbacks = device_callbacks;
 
     callbacks.opened = NULL;
@@ -128,7 +129,7 @@ static int setup_sink(void **state)
 {
     (void)setup(state);
     assert_int_equal(fix_create(*state, "t", 2, NULL, NULL), STI_OK);
-    sink_open(*state, sink, "t|u");
+    sink_open(*state, sink, "t|u", STI_GATEWAY_SKIPS_COPIES);
     assert_events(a, SETTLE_MS, "<t0 <t1 ");
     return 0;
 }
@@ -203,7 +204,7 @@ static void test_the_commit_follows_a_log_that_has_lost_records(void **state)
     fake_storage_cut(fix->fs, "t", 0, 1);
     virtual_host_run(vh, 20000000);
     fix_produce(fix, "t", 0, 3);
-    sink_open(fix, sink, "t");
+    sink_open(fix, sink, "t", STI_GATEWAY_SKIPS_COPIES);
     assert_events(a, SETTLE_MS, "<t0 <t1 t0@1 t0@2 t0@3 ");
     assert_true(slot_of("t0")->epoch > old_epoch);
 
@@ -296,7 +297,7 @@ static void test_a_successor_waits_until_its_predecessor_has_left(void **state)
 {
     struct fixture *fix = *state;
 
-    sink_open(fix, &sinks[1], "t");
+    sink_open(fix, &sinks[1], "t", STI_GATEWAY_SKIPS_COPIES);
     fix_produce(fix, "t", 0, 1);
     assert_events(b, SETTLE_MS, "");
     assert_events(a, 0, "t0@0 ");
@@ -338,6 +339,74 @@ static void test_a_reset_moves_a_running_member(void **state)
     reader_init(&other, "g", "t");
     reader_await(fix, &other, 2);
     assert_int_equal(reset(fix, "g", 1), STI_E_PRECONDITION);
+}
+
+/* Commit in "u" as a mirror does. */
+static int offset_copy(struct fixture *fix, int64_t offset)
+{
+    struct offsets o;
+
+    offsets_init(&o, STI_GROUP_COMMIT, GROUP, NULL);
+    offsets_add(&o, "u", 0, offset);
+    o.rows[0].last_epoch = -1;
+    return offsets_run(fix, &o);
+}
+
+/* Create "u" as a copy with three records. */
+static void copy_create(struct fixture *fix)
+{
+    assert_int_equal(fix_create(fix, "u", 1, NULL, NULL), STI_OK);
+    fix_produce(fix, "u", 0, 3);
+    assert_int_equal(fix_alter(fix, "u", -1, "append.mode", "mirror"), STI_OK);
+}
+
+static void test_a_copy_that_replaces_a_topic_is_never_read(void **state)
+{
+    struct fixture *fix = *state;
+
+    assert_int_equal(fix_create(fix, "u", 1, NULL, NULL), STI_OK);
+    assert_events(a, SETTLE_MS, "<u0 ");
+
+    assert_int_equal(fix_delete(fix, "u"), STI_OK);
+    copy_create(fix);
+    assert_events(a, SETTLE_MS, ">u0 ");
+    assert_int_equal(offset_copy(fix, 2), STI_OK);
+}
+
+static void test_a_copy_waits_and_continues_at_the_copied_offset(void **state)
+{
+    struct fixture *fix = *state;
+
+    copy_create(fix);
+    assert_events(a, SETTLE_MS, "");
+
+    /* The member goes on with its other topic, and does not notice the mirror. */
+    assert_int_equal(offset_copy(fix, 1), STI_OK);
+    assert_int_equal(offset_copy(fix, 2), STI_OK);
+    fix_produce(fix, "t", 0, 1);
+    assert_events(a, SETTLE_MS, "t0@0 ");
+
+    assert_int_equal(fix_alter(fix, "u", -1, "append.mode", "any"), STI_OK);
+    assert_int_equal(offset_copy(fix, 3), STI_E_PRECONDITION);
+    assert_events(a, SETTLE_MS, "<u0 u0@2 ");
+
+    assert_int_equal(fix_alter(fix, "u", -1, "append.mode", "mirror"), STI_OK);
+    assert_events(a, SETTLE_MS, ">u0 ");
+}
+
+static void test_a_mirror_never_moves_a_plugin_that_reads_the_copy(void **state)
+{
+    struct fixture *fix = *state;
+
+    device_close(a);
+    copy_create(fix);
+    sink_open(fix, &sinks[1], "u", 0);
+    assert_events(b, SETTLE_MS, "<u0 u0@0 u0@1 u0@2 ");
+    assert_int_equal(offset_copy(fix, 1), STI_E_PRECONDITION);
+
+    device_close(b);
+    virtual_host_run(vh, 6000000);
+    assert_int_equal(offset_copy(fix, 1), STI_E_PRECONDITION);
 }
 
 static void test_the_offsets_of_a_plugin_never_expire(void **state)
@@ -412,6 +481,9 @@ int main(void)
         SINK(test_a_successor_waits_until_its_predecessor_has_left),
         SINK(test_a_partition_moves_although_its_records_are_never_committed),
         SINK(test_a_reset_moves_a_running_member),
+        SINK(test_a_copy_waits_and_continues_at_the_copied_offset),
+        SINK(test_a_copy_that_replaces_a_topic_is_never_read),
+        SINK(test_a_mirror_never_moves_a_plugin_that_reads_the_copy),
         SINK(test_the_offsets_of_a_plugin_never_expire),
         SINK(test_only_a_plugin_with_a_group_can_join),
         SINK(test_a_malformed_call_is_refused),

@@ -277,6 +277,11 @@ static bool is_mirror(const char *mode)
     return mode != NULL && strcmp(mode, topic_config_append_modes[TOPIC_APPEND_MIRROR]) == 0;
 }
 
+bool broker_topic_is_copy(const struct catalog_topic *topic)
+{
+    return topic != NULL && is_mirror(catalog_setting(topic, TOPIC_CONFIG_APPEND_MODE, NULL));
+}
+
 /* A mirrored topic is exempt from the rules for records, and one foreign record ends its copy. So
  * only a client that may alter the cluster can begin or end that mode. */
 static int mode_authorize(struct broker *broker, const struct catalog_topic *topic,
@@ -287,8 +292,7 @@ static int mode_authorize(struct broker *broker, const struct catalog_topic *top
         return STI_OK;
     }
 
-    bool was_mirror = topic != NULL && is_mirror(catalog_setting(topic, entry->key, NULL));
-    if (is_mirror(entry->value) == was_mirror) {
+    if (is_mirror(entry->value) == broker_topic_is_copy(topic)) {
         return STI_OK;
     }
 

@@ -154,6 +154,9 @@ void broker_topic_metrics_stop(struct broker *broker);
 /* Close all partitions, and wait for them. Returns false if none closes for `deadline_ms`. */
 bool broker_topics_close_all(struct broker *broker, uint32_t deadline_ms);
 
+/* True if a topic has append.mode=mirror. It may be NULL. */
+bool broker_topic_is_copy(const struct catalog_topic *topic);
+
 /* The limits on topics and partitions: the options, or what fits into node.memory_bytes_max. */
 struct catalog_limits broker_topics_capacity(const struct sti_host *host,
                                              const struct broker_topics_conf *conf);

@@ -20,6 +20,9 @@ static const struct sti_option *const options[] = {
     STI_OPTION_STRING(struct hook_conf, "topics", topics, NULL, 1, 4096,
                       "Regular expression that matches the whole names of the topics to forward.",
                       .flags = STI_OPT_REQUIRED),
+    STI_OPTION_BOOL(
+        struct hook_conf, "forward_copies", forwards_copies, "false",
+        "Also forward topics that streamit-mirror is still copying; not for a standby."),
     STI_OPTION_STRING(struct hook_conf, "filter", filter, NULL, 1, 4096,
                       "Condition that a record must meet, as for streamit consume --filter."),
     STI_OPTION_BOOL(struct hook_conf, "decode", decodes, "true",
@@ -111,6 +114,8 @@ static int create(const struct sti_host *host, const void *given, void **self, s
 
     struct hook_forwarder *fwd = sti_xcalloc(1, sizeof *fwd);
     const struct sti_sink_conf sink_conf = {.struct_size = sizeof sink_conf,
+                                            .flags =
+                                                conf->forwards_copies ? STI_SINK_READS_COPIES : 0,
                                             .topics = conf->topics,
                                             .noun = "the receiver",
                                             .address = fwd->address,

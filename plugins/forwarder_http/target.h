@@ -14,7 +14,7 @@ struct hook_conf {
     const char *secret, *credentials, *headers, *ca_file;
     struct sti_option_strings record_headers, success_statuses;
     int32_t batch; /* enum hook_batch */
-    bool decodes;
+    bool decodes, forwards_copies;
     int64_t batch_bytes_max, batch_wait_ms, dead_letters_max, timeout_ms, requests_max;
 };
 

@@ -39,6 +39,7 @@ struct fwd_conf {
     const char *to, *site, *topics, *target, *properties;
     struct fwd_registry_conf registry;
     int32_t compression;
+    bool forwards_copies;
     int64_t bytes_per_s;
 };
 

@@ -17,6 +17,9 @@ static const struct sti_option *const options[] = {
     STI_OPTION_STRING(struct fwd_conf, "topics", topics, NULL, 1, 4096,
                       "Regular expression that matches the whole names of the topics to forward.",
                       .flags = STI_OPT_REQUIRED),
+    STI_OPTION_BOOL(
+        struct fwd_conf, "forward_copies", forwards_copies, "false",
+        "Also forward topics that streamit-mirror is still copying; not for a standby."),
     STI_OPTION_STRING(struct fwd_conf, "target", target, "{topic}", 1, FWD_TOPIC_MAX,
                       "Topic at the centre, in which {site} and {topic} are replaced."),
     STI_OPTION_STRING(struct fwd_conf, "properties", properties, NULL, 0, 65536,
@@ -138,8 +141,9 @@ static int create(const struct sti_host *host, const void *options_conf, void **
                   struct sti_err *err)
 {
     const struct fwd_conf *conf = options_conf;
+    uint32_t copies_flag = conf->forwards_copies ? STI_SINK_READS_COPIES : 0;
     const struct sti_sink_conf sink = {.struct_size = sizeof sink,
-                                       .flags = STI_SINK_SKIPS_RUNS,
+                                       .flags = STI_SINK_SKIPS_RUNS | copies_flag,
                                        .topics = conf->topics,
                                        .noun = "the centre",
                                        .address = conf->to};

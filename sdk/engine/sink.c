@@ -368,17 +368,19 @@ static int client_open(struct sti_sink *sink, struct sti_err *err)
     const struct sti_host *host = sink->host;
     const struct sti_sink_private *own = sink->private_part;
     const char *const written[] = {own->conf.dead_letter_topic, NULL};
+    bool reads_copies = (own->conf.flags & STI_SINK_READS_COPIES) != 0;
     const struct sti_gateway_plugin plugin = {.struct_size = sizeof plugin,
                                               .rights = STI_RIGHT_READ |
                                                         (written[0] != NULL ? STI_RIGHT_WRITE : 0),
                                               .instance = host->instance,
                                               .topics = written,
                                               .pattern = own->conf.topics,
-                                              .group = own->group};
+                                              .group = own->group,
+                                              .flags = reads_copies ? 0 : STI_GATEWAY_SKIPS_COPIES};
     struct sti_binding binding;
     struct sti_err cause;
 
-    int rc = host->bind(host->ctx, STI_GATEWAY_ID, NULL, STI_GATEWAY_MAJOR, 2, &binding, err);
+    int rc = host->bind(host->ctx, STI_GATEWAY_ID, NULL, STI_GATEWAY_MAJOR, 3, &binding, err);
     if (rc != STI_OK) {
         return rc;
     }

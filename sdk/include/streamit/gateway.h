@@ -105,7 +105,12 @@ struct sti_gateway_plugin {
     const char *group;   /* the consumer group that it may be a member of; or NULL */
     uint32_t timeout_ms; /* as in struct sti_gateway_login */
     uint32_t reserved;   /* 0 */
+    uint64_t flags;      /* since 1.3: STI_GATEWAY_SKIPS_COPIES */
 };
+
+/* `join_group` leaves out each topic while it has append.mode=mirror. The mirror can then store the
+ * offsets that the group has in the other cluster, and the group continues there later. */
+#define STI_GATEWAY_SKIPS_COPIES 0x1u
 
 /* Since 1.1. A topic "__plugin.INSTANCE.ANYTHING" belongs to the plugin with that instance name.
  * Nobody else may write its records, whatever the rules say. On a node with an auth plugin, only

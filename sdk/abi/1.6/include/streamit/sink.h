@@ -1,9 +1,12 @@
 /* streamit/sink.h -- the common part of plugins that send records to a target outside the cluster.
- * It is in libstreamit-engine.a, and needs "streamit.gateway" 1.2. Since ABI 1.5.
+ * It is in libstreamit-engine.a, and needs "streamit.gateway" 1.3. Since ABI 1.5.
  *
  * A sink reads its topics as the group "streamit.forwarder.INSTANCE", so the nodes share the
  * partitions. It offers their records to the plugin, which commits what the target has stored. What
  * is not committed is offered again after a restart, so each record arrives at least once.
+ *
+ * A topic that a mirror copies from another cluster waits until it is opened for producers. So a
+ * standby repeats nothing that the first cluster sends, and continues where that one was.
  *
  * The sink works in steps. A step does whatever is due, so a wake carries no event:
  *
@@ -93,7 +96,7 @@ struct sti_sink_callbacks {
 /* What a sink reads, and how reports name its target. The texts are borrowed until sti_sink_fini. */
 struct sti_sink_conf {
     uint32_t struct_size;
-    uint32_t flags;      /* STI_SINK_SKIPS_RUNS */
+    uint32_t flags;      /* STI_SINK_* */
     const char *topics;  /* the option `topics`: see STI_SUBSCRIBE_PATTERN */
     const char *noun;    /* "the receiver" */
     const char *address; /* "https://example.com"; never a secret */
@@ -105,6 +108,8 @@ struct sti_sink_conf {
 /* The plugin also gives up the refused records that directly follow one which an operator has
  * skipped. The report with the command says so. */
 #define STI_SINK_SKIPS_RUNS 0x1u
+/* Topics with append.mode=mirror are read too: the option `forward_copies`. Since ABI 1.6. */
+#define STI_SINK_READS_COPIES 0x2u
 
 /* ---- lifecycle; on the threads that call struct sti_lifecycle -------------------------------- */
 
