@@ -131,6 +131,11 @@ int copy_start(struct mirror *m, struct partition *part, struct sti_err *err)
 
     verify_stop(part);
     part->newest = part->last;
+    rc = tombstones_check(m, part, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
     if (!part->has_run || part->check.offset < 0 || part->check.offset >= part->end) {
         part->check = part->last;
     }
@@ -401,6 +406,10 @@ static bool on_record(struct mirror *m, struct partition *part, rd_kafka_message
     if (rc != STI_OK || part->comparing) {
         return false;
     }
+    if (record.offset > previous + 1 && tombstones_note_gap(m, part)) {
+        copy_stop(part);
+        return false;
+    }
 
     size_t bytes = (size_t)record.key_len + record.value_len + record.headers_len;
     size_t bytes_max = MIN((size_t)BATCH_BYTES, m->link.window);
@@ -468,7 +477,13 @@ static void end_gaps_fill(struct mirror *m)
     HASH_FOR_EACH (topic, &m->topics, struct topic, node) {
         for (int32_t i = 0; i < topic->partition_count; i++) {
             struct partition *part = topic->partitions[i];
-            if (part->running && part->eof > part->end && !list_is_linked(&part->sent)) {
+            if (!part->running || part->eof <= part->end || list_is_linked(&part->sent)) {
+                continue;
+            }
+
+            if (tombstones_note_gap(m, part)) {
+                copy_stop(part);
+            } else {
                 stop_on_error(
                     m, part,
                     target_send(m, part, NULL, MIN(part->eof, part->end + INT32_MAX), &err), &err);

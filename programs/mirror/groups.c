@@ -6,35 +6,48 @@
  *
  * A permanent error affects only its group, but makes --finish fail. Queue groups always have one,
  * because librdkafka cannot read their state.
+ *
+ * The groups of forwarders need not match --groups: without their offsets, the forwarders of the
+ * target would send all records again when they take over.
  */
 #include "mirror.h"
+#include "streamit/gateway.h"
 #include "streamit/offsets.h"
 #include "streamit/queues.h"
 
 enum {
     COMMIT_PARTITIONS_MAX = 100,
+    RELEASE_MS = 5000, /* for a forwarder of the target to notice that a topic has become a copy */
     REQUESTS_MAX = 256 /* in flight to the source */
 };
 
 /* A selected group of the source. */
 struct group {
     struct hash_node node;
-    bool listed;       /* it is in the latest list */
-    bool may_be_queue; /* it is a queue group, or uses group.protocol=streams */
-    bool left_out;     /* a permanent error has been reported, and no copy has succeeded since */
-    bool ahead;        /* the target keeps a higher offset, and that has been reported */
+    bool listed;        /* it is in the latest list */
+    bool may_be_queue;  /* it is a queue group, or uses group.protocol=streams */
+    bool has_members;   /* in the source */
+    bool left_out;      /* a permanent error has been reported, and no copy has succeeded since */
+    bool ahead;         /* the target keeps a higher offset, and that has been reported */
+    int64_t refused_ms; /* since when the target refuses the offsets of a forwarder, or 0 */
     char name[];
 };
 
 /* ---- the list of groups ---- */
 
-/* Mark a group as listed, if the options select it. The first call for a list sets its kind. */
-static void group_add(struct mirror *m, const char *name, bool may_be_queue)
+static bool is_of_forwarder(const char *name)
+{
+    static const char prefix[] = STI_PLUGIN_GROUP_PREFIX "forwarder.";
+    return strncmp(name, prefix, sizeof prefix - 1) == 0;
+}
+
+/* Mark a group as listed, if the options select it. The first call for a list sets its state. */
+static void group_add(struct mirror *m, const char *name, bool may_be_queue, bool has_members)
 {
     const struct options *options = &m->options;
     bool is_excluded =
         options->exclude_groups != NULL && options_match(&options->exclude_groups_regex, name);
-    if (is_excluded || !options_match(&options->groups_regex, name)) {
+    if (is_excluded || !(is_of_forwarder(name) || options_match(&options->groups_regex, name))) {
         return;
     }
 
@@ -57,6 +70,7 @@ static void group_add(struct mirror *m, const char *name, bool may_be_queue)
     if (!group->listed) {
         group->listed = true;
         group->may_be_queue = may_be_queue;
+        group->has_members = has_members;
     }
 }
 
@@ -76,7 +90,9 @@ static int consumer_groups_list(struct mirror *m, struct sti_err *err)
     const rd_kafka_ConsumerGroupListing_t **groups =
         rd_kafka_ListConsumerGroups_result_valid(result, &count);
     for (size_t i = 0; i < count; i++) {
-        group_add(m, rd_kafka_ConsumerGroupListing_group_id(groups[i]), false);
+        bool is_empty =
+            rd_kafka_ConsumerGroupListing_state(groups[i]) == RD_KAFKA_CONSUMER_GROUP_STATE_EMPTY;
+        group_add(m, rd_kafka_ConsumerGroupListing_group_id(groups[i]), false, !is_empty);
     }
 
     const rd_kafka_error_t **errors = rd_kafka_ListConsumerGroups_result_errors(result, &count);
@@ -101,7 +117,7 @@ static int other_groups_list(struct mirror *m, struct sti_err *err)
             const struct rd_kafka_group_info *info = &list->groups[i];
             bool is_classic =
                 info->err == RD_KAFKA_RESP_ERR_NO_ERROR && strcmp(info->state, "Dead") != 0;
-            group_add(m, info->group, !is_classic);
+            group_add(m, info->group, !is_classic, false);
         }
         rd_kafka_group_list_destroy(list);
     }
@@ -207,24 +223,51 @@ static int target_group_read(struct mirror *m, const char *name,
     if (sti_admin_group_queue(*out) != NULL) {
         return sti_err_set(err, STI_E_PRECONDITION, "it is a queue group in the target");
     }
-    if ((*out)->member_count > 0) {
+    /* A forwarder may read other topics while its copies wait. The target decides about that. */
+    if ((*out)->member_count > 0 && !is_of_forwarder(name)) {
         return sti_err_set(err, STI_E_PRECONDITION, "it has members in the target");
     }
     return STI_OK;
 }
 
-/* The offset that the target should get for one of the source. Negative if there is none. */
-static int64_t offset_in_copy(struct mirror *m, const rd_kafka_topic_partition_t *source)
+/* The end of the copy of a partition, or -1 if it is not being copied. */
+static int64_t copy_end(struct mirror *m, const rd_kafka_topic_partition_t *source)
 {
-    int64_t offset = -1;
+    int64_t end = -1;
 
     state_lock();
     const struct partition *part = partition_find(m, source->topic, source->partition);
     if (part != NULL && partition_is_copying(part)) {
-        offset = MIN(source->offset, part->acked);
+        end = part->acked;
     }
     state_unlock();
-    return offset;
+    return end;
+}
+
+/* The offset that the target should get for one of the source. Negative if there is none. */
+static int64_t offset_in_copy(struct mirror *m, const rd_kafka_topic_partition_t *source)
+{
+    int64_t end = copy_end(m, source);
+    return MIN(source->offset, end);
+}
+
+/* Keep --finish waiting while a forwarder of the source has a backlog. Nobody stops it with the
+ * applications, so both clusters would send those records. */
+static int backlog_check(struct mirror *m, const struct group *group,
+                         const rd_kafka_topic_partition_list_t *offsets, struct sti_err *err)
+{
+    bool runs = group->has_members && is_of_forwarder(group->name);
+
+    for (int i = 0; runs && i < offsets->cnt; i++) {
+        const rd_kafka_topic_partition_t *source = &offsets->elems[i];
+        if (source->offset < copy_end(m, source)) {
+            return sti_err_set(err, STI_E_UNAVAILABLE,
+                               "%.70s has not sent all of %.50s-%d in the source. Wait, or remove "
+                               "that forwarder there, and the target sends the rest",
+                               group->name, source->topic, source->partition);
+        }
+    }
+    return STI_OK;
 }
 
 /* @param is_last  also store the offsets that have not changed, because their metadata may have */
@@ -340,6 +383,9 @@ static int group_copy(struct mirror *m, struct group *group, rd_kafka_queue_t *q
 
     if (rc == STI_OK && offsets != NULL && offsets->cnt > 0) {
         rc = offsets_store(m, group, offsets, is_last, err);
+        if (rc == STI_OK && is_last && m->options.finish) {
+            report_error(m, backlog_check(m, group, offsets, err), err);
+        }
     } else if (rc == STI_OK && group->may_be_queue) {
         rc = sti_err_set(err, STI_E_UNSUPPORTED,
                          "it is a queue group (share group), or a streams group without offsets. "
@@ -347,6 +393,13 @@ static int group_copy(struct mirror *m, struct group *group, rd_kafka_queue_t *q
     }
     rd_kafka_event_destroy(event);
     return rc;
+}
+
+/* Note a refusal by the target. @return true if it may just be too early for a forwarder's group */
+static bool may_be_released(struct group *group)
+{
+    group->refused_ms = group->refused_ms == 0 ? now_ms() : group->refused_ms;
+    return is_of_forwarder(group->name) && now_ms() - group->refused_ms < RELEASE_MS;
 }
 
 /* Copy up to REQUESTS_MAX groups. Their requests share the round trips to the source. */
@@ -376,6 +429,9 @@ static void batch_copy(struct mirror *m, struct group *const *groups, size_t cou
         rc = group_copy(m, group, queues[i], due_ms, is_last, &err);
         if (rc == STI_OK) {
             group->left_out = false;
+            group->refused_ms = 0;
+        } else if (rc == STI_E_PRECONDITION && may_be_released(group)) {
+            m->warnings++; /* without a message: it only keeps this round from being the last */
         } else if (error_is_temporary(&err)) {
             report_error(m, rc, &err);
             has_failed = true;
@@ -420,7 +476,8 @@ void groups_copy(struct mirror *m, bool is_last)
 {
     bool finishes = is_last && m->options.finish;
     if (m->options.groups == NULL && finishes) {
-        report_line("warning: no group is copied, because --groups is not given");
+        report_line("warning: no group is copied, because --groups is not given. Forwarders of "
+                    "the target send all copied records");
     }
     if (m->options.groups == NULL || m->ending) {
         return;

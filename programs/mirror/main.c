@@ -106,7 +106,7 @@ static const char *wait_reason(const struct options *options, const struct parti
     if (!at_end && part->eof == part->acked && part->eof < part->source_end) {
         return "the source has an open transaction";
     }
-    if (part->comparing) {
+    if (part->comparing || part->deletions.are_in_doubt) {
         return "it is being compared with the source";
     }
     return at_end ? NULL : "records are being copied";
@@ -318,6 +318,7 @@ int main(int argc, char **argv)
 
     groups_free(m);
     topics_free(m);
+    plugin_topics_free(m);
     schemas_free(m);
     source_close(&m->source);
     link_fini(&m->link);

@@ -55,6 +55,24 @@ struct options {
 struct sample {
     int64_t offset; /* -1: there is none, or it has been compared */
     uint32_t digest;
+    int64_t timestamp;
+};
+
+/* Reads a partition of either cluster, beside the copy. */
+struct scan {
+    const char *topic;
+    int32_t partition;
+    int64_t next; /* the offset to read; it moves on */
+    /* Records of the source come without headers and timestamp. @return false to end the scan */
+    bool (*visit)(void *ctx, const struct sti_record *record);
+    void *ctx;
+};
+
+/* What tombstones.c knows of a compacted partition. */
+struct deletions {
+    int64_t followed_ms; /* until this time, the copy has missed no tombstone */
+    int64_t allowed_ms;  /* the earliest time for the next comparison of the keys */
+    bool are_in_doubt;   /* the keys must be compared */
 };
 
 /* A schema ID that the keys or the values of a partition may have up to an offset. */
@@ -96,6 +114,7 @@ struct partition {
      * sent. */
     struct sample check, next_check, newest;
     bool verifying;
+    struct deletions deletions;
     /* For schemas.c: the source's schemas were read when the partition had reached this offset. */
     int64_t schemas_end;
     struct checked_id checked_ids[2];
@@ -119,15 +138,16 @@ struct topic {
     int32_t partition_count, replication;
     /* The highest partition_count. Other threads may still use those partitions. */
     int32_t allocated_count;
-    int64_t listed_ms;  /* when it was last present */
-    int64_t checked_ms; /* its latest periodic sync and check */
-    int64_t opened_ms;  /* when the copy was first seen open for producers; 0: it is not open */
-    bool present;       /* the source has listed it in the latest round */
-    bool finished;      /* the target has left append.mode=mirror */
-    bool compacts;      /* in the source */
-    bool conditional;   /* the source has append.mode=conditional */
-    bool reported;      /* the settings that are left out have been listed */
-    int64_t synced_ms;  /* when partitions and settings were copied; 0: do it before any record */
+    int64_t listed_ms;      /* when it was last present */
+    int64_t checked_ms;     /* its latest periodic sync and check */
+    int64_t opened_ms;      /* when the copy was first seen open for producers; 0: it is not open */
+    bool present;           /* the source has listed it in the latest round */
+    bool finished;          /* the target has left append.mode=mirror */
+    bool compacts, deletes; /* by the cleanup.policy of the source */
+    int64_t tombstone_ms;   /* its delete.retention.ms */
+    bool conditional;       /* the source has append.mode=conditional */
+    bool reported;          /* the settings that are left out have been listed */
+    int64_t synced_ms; /* when partitions and settings were copied; 0: do it before any record */
     char name[];
 };
 
@@ -209,11 +229,12 @@ struct mirror {
     struct link link;
     struct sti_client *target;
     struct hash_table topics;
-    size_t deleted_topics;          /* those that were freed, but that librdkafka still has */
-    struct hash_table groups;       /* private to groups.c */
-    _Atomic size_t groups_left_out; /* those with a permanent error, after the last groups_copy */
-    bool is_replacing;              /* the clients of the source are being replaced */
-    struct schemas *schemas;        /* private to schemas.c; NULL until it is needed */
+    size_t deleted_topics;           /* those that were freed, but that librdkafka still has */
+    struct hash_table groups;        /* private to groups.c */
+    struct hash_table plugin_topics; /* private to plugin_topics.c */
+    _Atomic size_t groups_left_out;  /* those with a permanent error, after the last groups_copy */
+    bool is_replacing;               /* the clients of the source are being replaced */
+    struct schemas *schemas;         /* private to schemas.c; NULL until it is needed */
     struct run run;
     const struct partition *current; /* of the message that is being copied, or NULL */
     struct sti_batch_builder *builder;
@@ -341,6 +362,22 @@ void verify_stop(struct partition *part);
 /* Compare the records that arrive until `due_ms`, a time of now_ms. */
 void verify_records(struct mirror *m, int64_t due_ms);
 
+/* ---- tombstones.c ---- */
+
+/* Note that the source has no record at the next offset to copy.
+ * @return true if the partition must stop, so that its start compares the keys first */
+bool tombstones_note_gap(const struct mirror *m, struct partition *part);
+/* True if a running partition must start again for a comparison that was put off. */
+bool tombstones_are_due(const struct mirror *m, const struct partition *part);
+/* Part of copy_start: compare the keys of both logs, if the copy may have missed a tombstone. */
+int tombstones_check(struct mirror *m, struct partition *part, struct sti_err *err);
+
+/* ---- plugin_topics.c ---- */
+
+/* Say once that a topic of the source is left out, if it has the state of a plugin. */
+void plugin_topics_note(struct mirror *m, const char *name);
+void plugin_topics_free(struct mirror *m);
+
 /* ---- options.c ---- */
 
 /* Parse the command line. Exits after --help, --version and a usage error. */
@@ -372,6 +409,10 @@ void source_close(struct source *source);
 int source_replace(struct mirror *m, struct fetch_limits fetch, struct sti_err *err);
 /* Create another client, which the caller destroys. Needs no lock. */
 int source_client_new(const struct source *source, rd_kafka_t **out, struct sti_err *err);
+/* Like source_client_new, for a client that reads whole partitions with read_committed. */
+int source_reader_new(const struct source *source, rd_kafka_t **out, struct sti_err *err);
+/* Read a partition to its end with such a client. Call it without state_lock. */
+int source_scan(const struct mirror *m, rd_kafka_t *client, struct scan *scan, struct sti_err *err);
 /* False while the clients of the previous replacement are still closing. */
 bool source_can_replace(struct source *source);
 /* Convert an error of librdkafka. @param what  the topic, group or request that has failed */
@@ -408,6 +449,12 @@ int source_record(struct mirror *m, const rd_kafka_message_t *message, struct st
 
 /* A checksum of the timestamp, key, value and headers. */
 uint32_t record_digest(const struct sti_record *record);
+static inline struct sample sample_of(const struct sti_record *record)
+{
+    return (struct sample){record->offset, record_digest(record), record->timestamp};
+}
+/* Read a partition of the target up to the offset `end`. Call it without state_lock. */
+int target_scan(const struct mirror *m, struct scan *scan, int64_t end, struct sti_err *err);
 /* Read `start`, `end` and `last` of a stopped partition from the target. */
 int target_read_end(struct mirror *m, struct partition *part, struct sti_err *err);
 /* Read `first`: the first record from the offset `from` on, if that is before `last`. */
@@ -462,6 +509,7 @@ void topics_fit_link(struct mirror *m);
 int64_t topics_partition_count(const struct mirror *m);
 /* Sync the topics that are due, or all of them, and start the partitions that do not run. */
 void topics_start(struct mirror *m, bool sync_all);
+bool topic_is_excluded(const struct options *options, const char *name);
 bool topic_is_selected(const struct options *options, const char *name);
 /* End append.mode=mirror. */
 void topics_finish(struct mirror *m);

@@ -10,7 +10,7 @@
 #include "streamit/reload.h"
 #include "streamit/schema_verdict.h"
 
-enum { POLL_MS = 20, TARGET_AGE_MS = 5000, ID_SIZE = 24 };
+enum { TARGET_AGE_MS = 5000, ID_SIZE = 24 };
 
 #define IGNORE_OPTION "--ignore-schema-ids"
 
@@ -114,6 +114,12 @@ static void registry_apply(struct registry *registry, const void *value, size_t 
     json_decref(json);
 }
 
+static bool record_apply(void *registry, const struct sti_record *record)
+{
+    registry_apply(registry, record->value, record->value_len);
+    return true;
+}
+
 static void registry_clear(struct registry *registry)
 {
     (void)json_object_clear(registry->ids);
@@ -126,31 +132,15 @@ static void registry_clear(struct registry *registry)
 static int target_records_read(struct mirror *m, struct registry *target, int64_t end,
                                struct sti_err *err)
 {
-    const struct sti_assigned at = {.topic = SCHEMAS_TOPIC,
-                                    .offset = target->next > 0 ? target->next : STI_START_BEGINNING,
-                                    .timestamp_ms = -1};
-    struct sti_consumer_config config;
-    struct sti_consumer *consumer = NULL;
-    int64_t due_ms = now_ms() + m->options.timeout_ms;
-    sti_consumer_config_init(&config);
+    int64_t from = target->next > 0 ? target->next : STI_START_BEGINNING;
+    struct scan scan = {SCHEMAS_TOPIC, 0, from, record_apply, target};
 
-    int rc = sti_consumer_new(&consumer, m->target, &config, &at, 1, err);
-    while (rc == STI_OK && target->next < end) {
-        struct sti_records got = {.struct_size = sizeof got};
-        rc = sti_consumer_poll(consumer, POLL_MS, &got, err);
-        for (size_t i = 0; rc == STI_OK && i < got.count; i++) {
-            registry_apply(target, got.records[i].value, got.records[i].value_len);
-            due_ms = now_ms() + m->options.timeout_ms;
-        }
-
-        if (rc == STI_E_OFFSET_OUT_OF_RANGE || (rc == STI_E_WOULD_BLOCK && now_ms() > due_ms)) {
-            registry_clear(target);
-            rc = sti_err_set(err, STI_E_UNAVAILABLE, "the target does not send its records");
-        } else if (rc == STI_OK || rc == STI_E_WOULD_BLOCK) {
-            rc = sti_consumer_position(consumer, SCHEMAS_TOPIC, 0, &target->next, err);
-        }
+    int rc = target_scan(m, &scan, end, err);
+    if (rc == STI_OK) {
+        target->next = scan.next;
+    } else {
+        registry_clear(target);
     }
-    sti_consumer_close(consumer);
     return rc;
 }
 
@@ -195,37 +185,6 @@ static int target_read(struct mirror *m, struct sti_err *err)
     return rc;
 }
 
-static int source_records_read(struct mirror *m, struct registry *source, struct sti_err *err)
-{
-    rd_kafka_topic_t *topic = must(rd_kafka_topic_new(m->schemas->client, SCHEMAS_TOPIC, NULL));
-    rd_kafka_resp_err_t code = RD_KAFKA_RESP_ERR_NO_ERROR;
-
-    if (rd_kafka_consume_start(topic, 0, source->next) != 0) {
-        code = rd_kafka_last_error();
-    }
-    while (code == RD_KAFKA_RESP_ERR_NO_ERROR) {
-        rd_kafka_message_t *message = rd_kafka_consume(topic, 0, (int)m->options.timeout_ms);
-        if (message == NULL) {
-            code = RD_KAFKA_RESP_ERR__TIMED_OUT;
-            break;
-        }
-
-        /* librdkafka reports a message that is too large for a batch without records. */
-        code = message->err == RD_KAFKA_RESP_ERR_MSG_SIZE_TOO_LARGE ? code : message->err;
-        if (message->err == RD_KAFKA_RESP_ERR_NO_ERROR) {
-            registry_apply(source, message->payload, message->len);
-            source->next = message->offset + 1;
-        } else if (code == RD_KAFKA_RESP_ERR__PARTITION_EOF) {
-            source->next = message->offset;
-        }
-        rd_kafka_message_destroy(message);
-    }
-
-    (void)rd_kafka_consume_stop(topic, 0);
-    rd_kafka_topic_destroy(topic);
-    return code == RD_KAFKA_RESP_ERR__PARTITION_EOF ? STI_OK : source_error(code, "fetch", err);
-}
-
 static int source_read(struct mirror *m, struct sti_err *err)
 {
     struct schemas *schemas = m->schemas;
@@ -248,8 +207,9 @@ static int source_read(struct mirror *m, struct sti_err *err)
         rc = source_client_new(&m->source, &schemas->client, err);
     }
     if (rc == STI_OK) {
-        rc = source_records_read(m, source, err);
-        (void)rd_kafka_poll(schemas->client, 0);
+        struct scan scan = {SCHEMAS_TOPIC, 0, source->next, record_apply, source};
+        rc = source_scan(m, schemas->client, &scan, err);
+        source->next = scan.next;
     }
     return rc;
 }

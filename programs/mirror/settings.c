@@ -1,7 +1,8 @@
 /* settings.c -- creates a topic in the target, and copies its partition count and its settings.
  *
  * The settings that decide which records exist are copied even where they are defaults of the
- * source, and the target must accept them. Others are copied if the topic overrides them, and may
+ * source, and the target must accept them. Only a default that the cleanup policy ignores is left
+ * out, since the target would warn of it. They change together, in one request. Others are copied if the topic overrides them, and may
  * be left out. max.message.bytes is also copied if the default of the source is higher than that of
  * the target.
  */
@@ -9,9 +10,15 @@
 #include "mirror.h"
 #include "schemas.h"
 
-static const char *const essential[] = {"cleanup.policy",        "retention.ms",
-                                        "retention.bytes",       "delete.retention.ms",
-                                        "min.compaction.lag.ms", "message.timestamp.type"};
+static const struct {
+    const char *key;
+    const char *policy; /* the part of cleanup.policy that uses it; "": any */
+} essential[] = {{"cleanup.policy", ""},
+                 {"retention.ms", "delete"},
+                 {"retention.bytes", "delete"},
+                 {"delete.retention.ms", "compact"},
+                 {"min.compaction.lag.ms", "compact"},
+                 {"message.timestamp.type", ""}};
 
 enum { ESSENTIAL = sizeof essential / sizeof *essential, MESSAGE_BYTES_MAX = 1 << 30 };
 
@@ -23,7 +30,7 @@ struct entries {
 static bool is_essential(const char *key)
 {
     for (size_t i = 0; i < ESSENTIAL; i++) {
-        if (strcmp(key, essential[i]) == 0) {
+        if (strcmp(key, essential[i].key) == 0) {
             return true;
         }
     }
@@ -48,6 +55,21 @@ static struct sti_admin_setting setting_of(const rd_kafka_ConfigEntry_t *entry)
         value = "-1"; /* in Kafka, every negative retention means no limit */
     }
     return (struct sti_admin_setting){key, value};
+}
+
+static bool is_override(const rd_kafka_ConfigEntry_t *entry)
+{
+    return rd_kafka_ConfigEntry_source(entry) == RD_KAFKA_CONFIG_SOURCE_DYNAMIC_TOPIC_CONFIG;
+}
+
+static const rd_kafka_ConfigEntry_t *entry_find(const struct entries *entries, const char *key)
+{
+    for (size_t i = 0; i < entries->count; i++) {
+        if (strcmp(rd_kafka_ConfigEntry_name(entries->items[i]), key) == 0) {
+            return entries->items[i];
+        }
+    }
+    return NULL;
 }
 
 /* Return the value that a topic of the target has itself, or "". */
@@ -95,15 +117,42 @@ static int entries_read(struct mirror *m, const struct topic *topic, rd_kafka_ev
     return source_error(rd_kafka_ConfigResource_error(results[0]), topic->name, err);
 }
 
+/* List the essential settings that differ. A value is NULL if the copy must lose its own.
+ * @param target  NULL: the copy does not exist yet
+ * @return their number */
+static size_t essentials_list(const struct entries *entries,
+                              const struct sti_admin_description *target,
+                              struct sti_admin_setting out[ESSENTIAL])
+{
+    const rd_kafka_ConfigEntry_t *policy = entry_find(entries, "cleanup.policy");
+    size_t count = 0;
+
+    for (size_t i = 0; i < ESSENTIAL; i++) {
+        const rd_kafka_ConfigEntry_t *entry = entry_find(entries, essential[i].key);
+        if (entry == NULL) {
+            continue;
+        }
+
+        const struct sti_admin_setting setting = setting_of(entry);
+        const char *own = target == NULL ? "" : own_value(target, setting.key);
+        const char *in_force = policy == NULL ? "" : setting_of(policy).value;
+        bool is_ignored = in_force[0] != '\0' && strstr(in_force, essential[i].policy) == NULL;
+
+        if (!is_ignored || is_override(entry)) {
+            out[count] = setting;
+            count += target == NULL || strcmp(own, setting.value) != 0;
+        } else if (own[0] != '\0') {
+            out[count++] = (struct sti_admin_setting){setting.key, NULL};
+        }
+    }
+    return count;
+}
+
 static int topic_create(struct mirror *m, const struct topic *topic, const struct entries *entries,
                         struct sti_err *err)
 {
     struct sti_admin_setting settings[1 + ESSENTIAL] = {{"append.mode", "mirror"}};
-    size_t count = 1;
-    for (size_t i = 0; i < entries->count && count <= ESSENTIAL; i++) {
-        settings[count] = setting_of(entries->items[i]);
-        count += is_essential(settings[count].key);
-    }
+    size_t count = 1 + essentials_list(entries, NULL, &settings[1]);
 
     int32_t replication =
         m->options.replication > 0 ? (int32_t)m->options.replication : topic->replication;
@@ -174,9 +223,7 @@ static int size_limit_copy(struct mirror *m, const struct topic *topic,
         }
     }
 
-    bool is_default =
-        rd_kafka_ConfigEntry_source(entry) != RD_KAFKA_CONFIG_SOURCE_DYNAMIC_TOPIC_CONFIG;
-    if (wanted == current || (is_default && wanted < current)) {
+    if (wanted == current || (!is_override(entry) && wanted < current)) {
         return STI_OK;
     }
     int rc = size_limit_set(m, topic, wanted, err);
@@ -198,7 +245,6 @@ static int setting_copy(struct mirror *m, struct topic *topic, const rd_kafka_Co
                         const struct sti_admin_description *target, struct sti_err *err)
 {
     const struct sti_admin_setting setting = setting_of(entry);
-    bool required = is_essential(setting.key);
     if (strcmp(setting.key, "append.mode") == 0) {
         topic->conditional = strcmp(setting.value, "conditional") == 0;
         return STI_OK;
@@ -207,9 +253,7 @@ static int setting_copy(struct mirror *m, struct topic *topic, const rd_kafka_Co
         return size_limit_copy(m, topic, entry, target, err);
     }
 
-    /* A default of the source cluster is copied only if it is essential. */
-    if (!required &&
-        rd_kafka_ConfigEntry_source(entry) != RD_KAFKA_CONFIG_SOURCE_DYNAMIC_TOPIC_CONFIG) {
+    if (is_essential(setting.key) || !is_override(entry)) {
         return STI_OK;
     }
     if (strcmp(own_value(target, setting.key), setting.value) == 0) {
@@ -228,7 +272,7 @@ static int setting_copy(struct mirror *m, struct topic *topic, const rd_kafka_Co
 
     /* An optional setting that the target does not accept must not stop the copy. */
     bool refused = rc == STI_E_INVALID_ARGUMENT || rc == STI_E_UNSUPPORTED || rc == STI_E_NOT_FOUND;
-    if (required || !refused) {
+    if (!refused) {
         return sti_err_wrap(err, rc, "alter %.80s", topic->name);
     }
 
@@ -261,6 +305,15 @@ static int topic_update(struct mirror *m, struct topic *topic, const struct entr
         rc = sti_admin_alter_topic(m->target, topic->name, topic->partition_count, NULL, 0, err);
     }
 
+    struct sti_admin_setting changes[ESSENTIAL];
+    size_t count = essentials_list(entries, target, changes);
+    if (rc == STI_OK && count > 0) {
+        rc = sti_admin_alter_topic(m->target, topic->name, 0, changes, count, err);
+        if (rc != STI_OK) {
+            return sti_err_wrap(err, rc, "alter %.80s", topic->name);
+        }
+    }
+
     for (size_t i = 0; rc == STI_OK && i < entries->count; i++) {
         rc = setting_copy(m, topic, entries->items[i], target, err);
     }
@@ -285,6 +338,9 @@ static void state_update(struct topic *topic, const struct entries *entries,
         const struct sti_admin_setting setting = setting_of(entries->items[i]);
         if (strcmp(setting.key, "cleanup.policy") == 0) {
             topic->compacts = strstr(setting.value, "compact") != NULL;
+            topic->deletes = strstr(setting.value, "delete") != NULL;
+        } else if (strcmp(setting.key, "delete.retention.ms") == 0) {
+            (void)units_parse("ms", setting.value, &topic->tombstone_ms);
         }
 
         bool is_retention =

@@ -218,6 +218,50 @@ int source_client_new(const struct source *source, rd_kafka_t **out, struct sti_
     return client_create(rd_kafka_conf_dup(source->conf), out, err);
 }
 
+int source_reader_new(const struct source *source, rd_kafka_t **out, struct sti_err *err)
+{
+    return client_create(rd_kafka_conf_dup(source->consumer_conf), out, err);
+}
+
+int source_scan(const struct mirror *m, rd_kafka_t *client, struct scan *scan, struct sti_err *err)
+{
+    rd_kafka_topic_t *topic = must(rd_kafka_topic_new(client, scan->topic, NULL));
+    rd_kafka_resp_err_t code = RD_KAFKA_RESP_ERR_NO_ERROR;
+    bool continues = true;
+
+    if (rd_kafka_consume_start(topic, scan->partition, scan->next) != 0) {
+        code = rd_kafka_last_error();
+    }
+    while (continues && code == RD_KAFKA_RESP_ERR_NO_ERROR) {
+        rd_kafka_message_t *message =
+            rd_kafka_consume(topic, scan->partition, (int)m->options.timeout_ms);
+        if (message == NULL) {
+            code = RD_KAFKA_RESP_ERR__TIMED_OUT;
+            break;
+        }
+
+        /* librdkafka reports a message that is too large for a batch without records. */
+        code = message->err == RD_KAFKA_RESP_ERR_MSG_SIZE_TOO_LARGE ? code : message->err;
+        if (message->err == RD_KAFKA_RESP_ERR_NO_ERROR) {
+            const struct sti_record record = {.offset = message->offset,
+                                              .key = message->key,
+                                              .key_len = (uint32_t)message->key_len,
+                                              .value = message->payload,
+                                              .value_len = (uint32_t)message->len};
+            continues = scan->visit(scan->ctx, &record);
+            scan->next = message->offset + 1;
+        } else if (code == RD_KAFKA_RESP_ERR__PARTITION_EOF) {
+            scan->next = message->offset;
+        }
+        rd_kafka_message_destroy(message);
+    }
+
+    (void)rd_kafka_consume_stop(topic, scan->partition);
+    rd_kafka_topic_destroy(topic);
+    (void)rd_kafka_poll(client, 0);
+    return code == RD_KAFKA_RESP_ERR__PARTITION_EOF ? STI_OK : source_error(code, "fetch", err);
+}
+
 /* Create a client that fetches records. */
 static int fetcher_new(struct mirror *m, const rd_kafka_conf_t *conf, struct fetch_limits fetch,
                        rd_kafka_t **out, struct sti_err *err)
@@ -542,6 +586,9 @@ static void lag_time_update(struct partition *part)
     }
 
     part->complete_ms = partition_lag(part) == 0 ? now_ms() : part->goal_ms;
+    if (part->goal > 0 || partition_lag(part) == 0) { /* the first goal proves nothing */
+        part->deletions.followed_ms = MAX(part->deletions.followed_ms, part->complete_ms);
+    }
     part->goal = part->source_end;
     part->goal_ms = now_ms();
 }

@@ -23,26 +23,24 @@ uint32_t record_digest(const struct sti_record *record)
                       record->headers_len);
 }
 
-/* Read the offsets from `from` to `end`, and note the first or the last record among them. */
-static int sample_read(struct mirror *m, struct partition *part, int64_t from, int64_t end,
-                       bool first, struct sti_err *err)
+int target_scan(const struct mirror *m, struct scan *scan, int64_t end, struct sti_err *err)
 {
-    const struct sti_assigned at = {
-        .topic = part->topic->name, .partition = part->index, .offset = from, .timestamp_ms = -1};
-    struct sample *sample = first ? &part->first : &part->last;
+    const struct sti_assigned at = {.topic = scan->topic,
+                                    .partition = scan->partition,
+                                    .offset = scan->next,
+                                    .timestamp_ms = -1};
     struct sti_consumer_config config;
     struct sti_consumer *consumer = NULL;
     int64_t due_ms = now_ms() + m->options.timeout_ms;
+    bool continues = true;
     sti_consumer_config_init(&config);
 
-    state_unlock();
     int rc = sti_consumer_new(&consumer, m->target, &config, &at, 1, err);
-    while (rc == STI_OK && from < end) {
+    while (rc == STI_OK && continues && scan->next < end) {
         struct sti_records got = {.struct_size = sizeof got};
         rc = sti_consumer_poll(consumer, POLL_MS, &got, err);
-        for (size_t i = 0; rc == STI_OK && i < got.count && got.records[i].offset < end; i++) {
-            *sample = (struct sample){got.records[i].offset, record_digest(&got.records[i])};
-            end = first ? sample->offset : end;
+        for (size_t i = 0; rc == STI_OK && continues && i < got.count; i++) {
+            continues = got.records[i].offset < end && scan->visit(scan->ctx, &got.records[i]);
         }
 
         due_ms = rc == STI_OK ? now_ms() + m->options.timeout_ms : due_ms;
@@ -51,12 +49,37 @@ static int sample_read(struct mirror *m, struct partition *part, int64_t from, i
         if (rc == STI_E_OFFSET_OUT_OF_RANGE || (rc == STI_E_WOULD_BLOCK && now_ms() > due_ms)) {
             rc = sti_err_set(err, STI_E_UNAVAILABLE,
                              "%.80s-%d: cannot read offset %lld of the target", at.topic,
-                             at.partition, (long long)from);
+                             at.partition, (long long)scan->next);
         } else if (rc == STI_OK || rc == STI_E_WOULD_BLOCK) {
-            rc = sti_consumer_position(consumer, at.topic, at.partition, &from, err);
+            rc = sti_consumer_position(consumer, at.topic, at.partition, &scan->next, err);
         }
     }
+
     sti_consumer_close(consumer);
+    scan->next = MIN(scan->next, end);
+    return rc;
+}
+
+static bool first_note(void *ctx, const struct sti_record *record)
+{
+    ((struct partition *)ctx)->first = sample_of(record);
+    return false;
+}
+
+static bool last_note(void *ctx, const struct sti_record *record)
+{
+    ((struct partition *)ctx)->last = sample_of(record);
+    return true;
+}
+
+/* Read the offsets from `from` to `end`, and note the first or the last record among them. */
+static int sample_read(struct mirror *m, struct partition *part, int64_t from, int64_t end,
+                       bool first, struct sti_err *err)
+{
+    struct scan scan = {part->topic->name, part->index, from, first ? first_note : last_note, part};
+
+    state_unlock();
+    int rc = target_scan(m, &scan, end, err);
     state_lock();
     return rc;
 }
@@ -192,7 +215,7 @@ int target_send(struct mirror *m, struct partition *part, const struct run *run,
         struct sti_record record;
         rc = source_record(m, run->messages[i], &record, err);
         if (i == count - 1) {
-            newest = (struct sample){record.offset, record_digest(&record)};
+            newest = sample_of(&record);
         }
 
         record.offset -= part->end; /* relative to the start of the batch */

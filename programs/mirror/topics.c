@@ -65,11 +65,15 @@ static bool is_internal(const char *name)
            strncmp(name, STI_PLUGIN_TOPIC_PREFIX, strlen(STI_PLUGIN_TOPIC_PREFIX)) == 0;
 }
 
+bool topic_is_excluded(const struct options *options, const char *name)
+{
+    return options->exclude_topics != NULL && options_match(&options->exclude_topics_regex, name);
+}
+
 bool topic_is_selected(const struct options *options, const char *name)
 {
-    bool is_excluded =
-        options->exclude_topics != NULL && options_match(&options->exclude_topics_regex, name);
-    return !is_excluded && !is_internal(name) && options_match(&options->topics_regex, name);
+    return !topic_is_excluded(options, name) && !is_internal(name) &&
+           options_match(&options->topics_regex, name);
 }
 
 static struct topic *topic_add(struct mirror *m, const char *name)
@@ -348,6 +352,8 @@ int topics_discover(struct mirror *m, struct sti_err *err)
         m->source.has_schemas |= strcmp(found->topic, SCHEMAS_TOPIC) == 0;
         if (topic_is_selected(&m->options, found->topic)) {
             topic_note(m, found);
+        } else {
+            plugin_topics_note(m, found->topic);
         }
     }
 
@@ -395,7 +401,7 @@ static int partition_update(struct mirror *m, struct partition *part, struct sti
     }
 
     /* A comparison with a source that is too short would not end. A start reports the loss. */
-    if (part->comparing && part->source_end < part->end) {
+    if ((part->comparing && part->source_end < part->end) || tombstones_are_due(m, part)) {
         copy_stop(part);
     }
 

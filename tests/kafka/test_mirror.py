@@ -85,12 +85,15 @@ class Move(MirrorCommandCase):
 
 
 class Follow(MirrorCommandCase):
-    def test_the_topics_of_plugins_are_left_out(self):
+    def test_the_topics_of_plugins_are_left_out_and_named(self):
         self.start()
-        for topic in "__plugin.mqtt.retained", "__mine":
+        for topic in "__plugin.mqtt.retained", "__plugin.mine.state", "__plugin.known.state", "__mine":
             create(self.old, topic)
 
-        self.mirror_with("--from", self.old, "--server", self.target.server, "--topics", "__.*", "--until-end").end()
+        err = self.mirror("--topics", "__.*", "--exclude-topics", ".*known.*", "--until-end").end().err
+        self.assertEqual(err.count("warning: __plugin.mqtt.retained is not copied: retained MQTT messages"), 1)
+        self.assertIn("warning: __plugin.mine.state is not copied", err)
+        self.assertNotIn("known", err)
         topics = self.cli(self.target, "--json", "topic", "list").out
         self.assertIn("__mine", topics)
         self.assertNotIn("__plugin", topics)
