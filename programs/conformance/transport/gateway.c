@@ -242,7 +242,7 @@ static int on_open_plugin(void *self, const struct sti_gateway_plugin *plugin,
                           const struct sti_gateway_callbacks *callbacks, void *user,
                           struct sti_gateway_client **out, struct sti_err *err)
 {
-    CONFORM_CHECK(plugin->struct_size >= sizeof *plugin);
+    CONFORM_CHECK(plugin->struct_size >= offsetof(struct sti_gateway_plugin, flags));
 
     const struct sti_gateway_login login = {.struct_size = sizeof login,
                                             .listener = plugin->instance};
