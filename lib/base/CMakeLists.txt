@@ -1,11 +1,11 @@
-streamit_library(base address.c buffer.c cgroup.c cores.c cursor.c disk_reserve.c escape.c hash_table.c listen.c long_options.c member.c page_cache.c peer_claim.c rewrite.c schema_lookup.c secret.c stdfds.c units.c suggest.c)
+streamit_library(base address.c arguments.c buffer.c cgroup.c cores.c cursor.c disk_reserve.c escape.c hash_table.c listen.c long_options.c member.c page_cache.c peer_claim.c retention_unit.c rewrite.c schema_lookup.c secret.c stdfds.c units.c suggest.c)
 # Only the headers of APR. A program that calls secret.h links the library itself.
 target_include_directories(lib_base SYSTEM PUBLIC ${APR_INCLUDE_DIRS})
 if(NOT PROJECT_IS_TOP_LEVEL)
   return()
 endif()
 
-foreach(name address containers cores escape hash_table listen siphash units xalloc)
+foreach(name address arguments containers cores escape hash_table listen retention_unit siphash units xalloc)
   streamit_unit_test(test_base_${name} tests/test_${name}.c LINK lib_base)
 endforeach()
 streamit_unit_test(test_base_disk_reserve tests/test_disk_reserve.c LINK lib_base streamit_test_host)
