@@ -70,7 +70,7 @@ static const char *found_text(apr_pool_t *pool, const struct sti_option *opt,
         if (secret) {
             return "an integer";
         }
-        return apr_psprintf(pool, "the integer %lld", at->value.llval);
+        return apr_psprintf(pool, "the integer %" APR_INT64_T_FMT, (apr_int64_t)at->value.llval);
     case CONFIG_TYPE_FLOAT:
         if (secret) {
             return "a fraction";
@@ -208,7 +208,8 @@ static int fill_int(struct kernel_config *config, apr_pool_t *pool, const struct
     }
 
     int64_t value = at->type == CONFIG_TYPE_INT ? at->value.ival : at->value.llval;
-    return kernel_option_store_int(opt, where, value, conf, err);
+    return kernel_option_store_number(opt, where, apr_psprintf(pool, "%" APR_INT64_T_FMT, value),
+                                      conf, err);
 }
 
 static int fill_value(struct kernel_config *config, apr_pool_t *pool, const struct sti_option *opt,

@@ -12,6 +12,7 @@
 #include <apr_strings.h>
 
 #include "lib/base/address.h"
+#include "lib/base/retention_unit.h"
 #include "lib/base/secret.h"
 #include "lib/base/suggest.h"
 #include "lib/base/units.h"
@@ -78,8 +79,8 @@ static const char *shown(const struct sti_option *opt, const char *text)
     return (opt->flags & STI_OPT_SECRET) != 0 ? "(secret)" : text;
 }
 
-int kernel_option_store_int(const struct sti_option *opt, const char *where, int64_t value,
-                            void *conf, struct sti_err *err)
+static int store_int(const struct sti_option *opt, const char *where, int64_t value, void *conf,
+                     struct sti_err *err)
 {
     bool bounded = opt->min != 0 || opt->max != 0;
     if (!bounded || (value >= opt->min && value <= opt->max)) {
@@ -106,6 +107,19 @@ int kernel_option_store_int(const struct sti_option *opt, const char *where, int
                        least, most);
 }
 
+/* A plugin may choose any default. */
+static int unit_check(const struct sti_option *opt, const char *where, const char *text,
+                      struct sti_err *err)
+{
+    struct sti_err cause;
+    bool is_default = opt->def != NULL && strcmp(text, opt->def) == 0;
+
+    if (is_default || opt->unit == NULL || retention_unit_check(opt->key, text, &cause) == STI_OK) {
+        return STI_OK;
+    }
+    return sti_err_set(err, STI_E_CONFIG, "%s: %s", where, cause.msg);
+}
+
 int kernel_option_store_number(const struct sti_option *opt, const char *where, const char *text,
                                void *conf, struct sti_err *err)
 {
@@ -115,7 +129,8 @@ int kernel_option_store_number(const struct sti_option *opt, const char *where, 
     /* "unlimited" is the largest number, not -1, which lets the node choose in many options. */
     bool has_highest = opt->max != INT64_MAX && (opt->min != 0 || opt->max != 0);
     if (units_parse(opt->unit, text, &value) && !(has_highest && units_is_unlimited(text))) {
-        return kernel_option_store_int(opt, where, value, conf, err);
+        int status = store_int(opt, where, value, conf, err);
+        return status == STI_OK ? unit_check(opt, where, text, err) : status;
     }
 
     units_expected(opt->unit, opt->min, opt->max, expected);

@@ -30,9 +30,6 @@ bool kernel_option_is_scalar_reference(const struct sti_option *opt, const char 
 /* Store a value given as text (a default, a reference, or the right side of --set) in conf. */
 int kernel_option_store_text(apr_pool_t *pool, const struct sti_option *opt, const char *where,
                              const char *text, void *conf, struct sti_err *err);
-/* Store an integer from the file. */
-int kernel_option_store_int(const struct sti_option *opt, const char *where, int64_t value,
-                            void *conf, struct sti_err *err);
 /* Store a number that is given as text. Durations and sizes may have a suffix (lib/base/units.h).
  */
 int kernel_option_store_number(const struct sti_option *opt, const char *where, const char *text,

@@ -15,6 +15,7 @@
 
 #include "ask.h"
 #include "call.h"
+#include "lib/base/retention_unit.h"
 #include "lib/base/units.h"
 #include "parallel.h"
 #include "streamit/move.h"
@@ -427,15 +428,13 @@ int cli_alter_check(const struct cli *cli, const char *topic, const struct cli_s
 
 void cli_retention_warn(const struct cli_settings *settings)
 {
-    enum { PLAUSIBLE_MS = 3600 * 1000 };
-    const struct sti_admin_setting *given = given_find(settings, cause_keys[BY_AGE]);
-    int64_t keep_ms;
+    for (size_t i = 0; i < settings->count; i++) {
+        const struct sti_admin_setting *given = &settings->rows[i];
+        struct sti_err err;
 
-    if (lacks_unit(given) && units_parse("ms", given->value, &keep_ms) && keep_ms >= 0 &&
-        keep_ms < PLAUSIBLE_MS) {
-        cli_line(stderr,
-                 "warning: retention.ms has no unit, so records are kept for %" PRId64
-                 "ms. For seconds or days, write 30s or 7d",
-                 keep_ms);
+        if (given->value != NULL &&
+            retention_unit_check(given->key, given->value, &err) != STI_OK) {
+            cli_line(stderr, "warning: %s: %s", given->key, err.msg);
+        }
     }
 }

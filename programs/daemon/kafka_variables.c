@@ -30,7 +30,7 @@ enum { LISTENERS_MAX = 16, LISTENER_NAME_MAX = 40 };
 #define INSTANCE "transport_kafka"
 
 /* Variables that become one option. Of several for the same option, the last one wins, as in Kafka.
- * `unit` is appended to a number. */
+ * `unit` is appended to a number: the name of the variable says it, so even a small one is meant. */
 static const struct setting {
     const char *key, *option, *unit;
 } settings[] = {
@@ -40,19 +40,19 @@ static const struct setting {
     {"DELETE_TOPIC_ENABLE", "broker.delete_topics", ""},
     {"NUM_PARTITIONS", "broker.default_partitions", ""},
     {"MESSAGE_MAX_BYTES", "broker.max_message_bytes", ""},
-    {"LOG_CLEANER_DELETE_RETENTION_MS", "broker.delete_retention_ms", ""},
+    {"LOG_CLEANER_DELETE_RETENTION_MS", "broker.delete_retention_ms", "ms"},
     {"LOG_CLEANER_MAX_COMPACTION_LAG_MS", "broker.max_compaction_lag_ms", ""},
-    {"LOG_CLEANER_MIN_COMPACTION_LAG_MS", "broker.min_compaction_lag_ms", ""},
+    {"LOG_CLEANER_MIN_COMPACTION_LAG_MS", "broker.min_compaction_lag_ms", "ms"},
     {"LOG_CLEANUP_POLICY", "broker.cleanup_policy", ""},
     {"LOG_LOCAL_RETENTION_BYTES", "broker.local_retention_bytes", ""},
     {"LOG_LOCAL_RETENTION_MS", "broker.local_retention_ms", ""},
     {"LOG_MESSAGE_TIMESTAMP_AFTER_MAX_MS", "broker.message_timestamp_after_max_ms", ""},
     {"LOG_MESSAGE_TIMESTAMP_BEFORE_MAX_MS", "broker.message_timestamp_before_max_ms", ""},
     {"LOG_MESSAGE_TIMESTAMP_TYPE", "broker.message_timestamp_type", ""},
-    {"LOG_RETENTION_BYTES", "broker.retention_bytes", ""},
+    {"LOG_RETENTION_BYTES", "broker.retention_bytes", "B"},
     {"LOG_RETENTION_HOURS", "broker.retention_ms", "h"},
     {"LOG_RETENTION_MINUTES", "broker.retention_ms", "m"},
-    {"LOG_RETENTION_MS", "broker.retention_ms", ""},
+    {"LOG_RETENTION_MS", "broker.retention_ms", "ms"},
     {"LOG_RETENTION_CHECK_INTERVAL_MS", "broker.retention_check_interval_ms", ""},
     {"LOG_ROLL_HOURS", "broker.segment_ms", "h"},
     {"LOG_ROLL_MS", "broker.segment_ms", ""},
@@ -60,9 +60,9 @@ static const struct setting {
     {"GROUP_INITIAL_REBALANCE_DELAY_MS", "broker.group_initial_rebalance_delay_ms", ""},
     {"GROUP_CONSUMER_SESSION_TIMEOUT_MS", "broker.group_session_timeout_ms", ""},
     {"OFFSETS_RETENTION_MINUTES", "broker.offsets_retention_ms", "m"},
-    {"PRODUCER_ID_EXPIRATION_MS", "broker.producer_id_expiration_ms", ""},
+    {"PRODUCER_ID_EXPIRATION_MS", "broker.producer_id_expiration_ms", "ms"},
     {"TRANSACTION_MAX_TIMEOUT_MS", "broker.transaction_timeout_max_ms", ""},
-    {"TRANSACTIONAL_ID_EXPIRATION_MS", "broker.transactional_id_expiration_ms", ""},
+    {"TRANSACTIONAL_ID_EXPIRATION_MS", "broker.transactional_id_expiration_ms", "ms"},
     {NULL, NULL, NULL}};
 
 #define FLUSH_KEYS "LOG_FLUSH_INTERVAL_@(MESSAGES|MS)"
@@ -342,7 +342,7 @@ static void settings_apply(const struct environment *env, struct kernel_config *
         } else if (strcmp(setting->key, "MESSAGE_MAX_BYTES") == 0 &&
                    strtoll(value, NULL, 10) > 1 << 30) {
             value = "1G"; /* the most that the option takes; users write 2^31 - 1 for no limit */
-        } else if (isdigit((unsigned char)value[0])) {
+        } else if (matches(value, "+([0-9.])")) {
             value = apr_pstrcat(env->pool, value, setting->unit, NULL);
         }
 

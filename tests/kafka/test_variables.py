@@ -245,6 +245,8 @@ class Variables(harness.TestCase):
             CREATE_TOPICS_SEPARATOR="$'\n'",
             LOG_CLEANER_DELETE_RETENTION_MS="5000",
             LOG_CLEANER_MIN_COMPACTION_LAG_MS="6000",
+            LOG_RETENTION_MS="30",
+            LOG_RETENTION_BYTES="0",
             LOG_FLUSH_INTERVAL_MESSAGES="1",
         )
         self.cli(node, "reload")
@@ -254,6 +256,7 @@ class Variables(harness.TestCase):
             [prices[key] for key in ("cleanup.policy", "delete.retention.ms", "min.compaction.lag.ms")],
             ["compact,delete", "5000", "6000"],
         )
+        self.assertEqual((prices["retention.ms"], prices["retention.bytes"]), ("30", "0"))
         self.assertEqual(self.settings(node, "plain")["cleanup.policy"], "delete")
         self.assertEqual(node.events("variable_ignored") + node.events("reload_waits"), [])
 

@@ -26,7 +26,8 @@ final class NodeConfig {
 
         String literal(String value) {
             if (value.matches("-?\\d+")) {
-                return Math.max(min, Math.min(max, Long.parseLong(value))) + "L";
+                long number = Math.max(min, Math.min(max, Long.parseLong(value)));
+                return option.endsWith("_ms") && number >= 0 ? "\"" + number + "ms\"" : number + "L";
             }
             return value.matches("true|false") ? value : "\"" + value + "\"";
         }
