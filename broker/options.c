@@ -317,9 +317,9 @@ static const struct sti_option *const own_options[] = {
         "Produce and fetch requests that take this long are logged as slow_request with the time "
         "of each stage. Time spent waiting for records does not count. 0: never."),
     STI_OPTION_ROW(CONF, "topics", topics.declared, TABLE,
-                   "Topics that are created at the start of the node if they are missing. Existing "
-                   "topics are never changed; differences are logged as warnings.",
-                   .flags = STI_OPT_ROOT, .nested = declared_options,
+                   "Topics that are created if they are missing. An existing topic is changed only "
+                   "to keep what its declaration keeps; other differences are logged as warnings.",
+                   .flags = STI_OPT_ROOT | STI_OPT_RELOADABLE, .nested = declared_options,
                    .nested_size = sizeof(struct broker_declared)),
     STI_OPTION_INT(
         CONF, "topics_max", topics.topics_max, "0", 0, 10000000, NULL,

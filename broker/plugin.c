@@ -298,6 +298,7 @@ static void begin_serving(struct broker *broker)
     int created = BROKER_CREATED;
     MODULES_CALL(FORWARD, serve, broker);
     (void)atomic_compare_exchange_strong(&broker->state, &created, BROKER_SERVING);
+    broker_declared_start_background(broker);
 }
 
 static void on_joined(struct broker *broker)
@@ -305,7 +306,6 @@ static void on_joined(struct broker *broker)
     atomic_store(&broker->topics->joined_us, sti_now_us(broker->host));
     broker_topics_open_all(broker);
     begin_serving(broker);
-    broker_declared_start_background(broker);
 }
 
 static bool serve_peer(struct broker *broker, struct sti_peer_incoming *incoming)

@@ -277,6 +277,7 @@ static void commit(void *self, const void *options)
                                       sti_now_us(broker->host));
     }
     broker->defaults = &conf->defaults;
+    broker_declared_reload(broker, conf->topics.declared);
 
     int rc = broker_groups_bind(broker, conf->groups.assignment, &err);
     if (rc == STI_OK) {

@@ -225,8 +225,16 @@ static void choose(struct broker *broker, struct candidate *candidate)
                         (!candidate->is_paused || catalog_is_state_topic(topic->name));
 
         for (int32_t i = 0; compacts && i < topic->partition_count; i++) {
-            if (broker_lookup(broker, topic->name, topic->id, i, &part, NULL) == STI_OK) {
+            if (broker_lookup(broker, topic->name, topic->id, i, &part, NULL) != STI_OK) {
+                continue;
+            }
+
+            /* A declaration may make the replica keep more than the topic's settings. */
+            values = broker_partition_config(part);
+            if (topic_config_compacts(&values)) {
                 consider(candidate, part, &values);
+            } else {
+                broker_partition_unref(part);
             }
         }
     }

@@ -3,13 +3,14 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "broker/topics/declarations.h"
 #include "fixture.h"
 
 enum { MANY = 32 };
 
 /* ---- declared ------------------------------------------------------------------------------ */
 
-static const char *const settings[] = {"segment.bytes=20000", "retention.ms=5"};
+static const char *const settings[] = {"segment.bytes=20000", "retention.ms=5ms"};
 static const struct broker_declared row_a = {.where = "node.cfg:7: topics[0]",
                                              .name = "a",
                                              .partitions = 3,
@@ -63,6 +64,91 @@ static void test_declared(void **state)
 
     fix_restart(fix);
     assert_int_equal(partitions_of(fix, "a"), 5); /* created again */
+    fix_free(fix);
+}
+
+static struct topic_config replica_values(struct fixture *fix)
+{
+    struct broker_topic *topic = broker_topic_get(fix->self, "a");
+    struct topic_config values = broker_partition_config(topic->partitions[0]);
+    broker_topic_unref(topic);
+    return values;
+}
+
+/* Start with a topic that has one setting, and restart with a declaration that has another. */
+static struct fixture *restart_declared(const char *key, const char *value,
+                                        const char *const *declared, int propose_status)
+{
+    static struct broker_declared row = {.where = "node.cfg:7: topics[0]", .name = "a"};
+    static const struct broker_declared *const rows[] = {&row};
+    struct fixture *fix = fix_new();
+
+    fix->node.last_end = STI_END_UNCLEAN; /* a new node has the newest feature level */
+    fake_storage_allow_compacted(fix->fs);
+    fix_start(fix);
+    assert_int_equal(fix_create(fix, "a", 1, key, value), STI_OK);
+    fix_stop(fix);
+
+    row.config = (struct sti_option_strings){.count = 1, .items = declared};
+    declare(fix, rows, 1);
+    FAKE_SET(fix->fm, propose_status, propose_status);
+    fix_start(fix);
+    return fix;
+}
+
+static void test_declared_settings_are_only_raised(void **state)
+{
+    static const struct {
+        const char *key, *value, *declared, *then_key, *then_value;
+    } rows[] = {
+        {"retention.ms", "6000", "retention.ms=-1", "retention.ms", "-1"},
+        {"retention.ms", "6000", "retention.ms=unlimited", "retention.ms", "-1"},
+        {"retention.bytes", "1M", "retention.bytes=2M", "retention.bytes", "2097152"},
+        {"delete.retention.ms", "1s", "delete.retention.ms=2s", "delete.retention.ms", "2000"},
+        {"max.compaction.lag.ms", "1s", "min.compaction.lag.ms=2s", "max.compaction.lag.ms",
+         "2000"},
+        {"retention.basis", "timestamp", "retention.basis=arrival", "retention.basis", "arrival"},
+        {"cleanup.policy", "compact,delete", "cleanup.policy=compact", "cleanup.policy", "compact"},
+        {"cleanup.policy", "compact,delete", "cleanup.policy=delete", "cleanup.policy", "delete"},
+        {"cleanup.policy", "compact", "cleanup.policy=delete", "retention.ms", "-1"},
+        {"cleanup.policy", "delete", "cleanup.policy=compact", "retention.ms", "-1"},
+        {"segment.ms", "1d", "retention.ms=1d", "retention.ms", "604800000"}, /* inherited */
+    };
+    (void)state;
+
+    for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
+        struct fixture *fix =
+            restart_declared(rows[i].key, rows[i].value, &rows[i].declared, STI_OK);
+        struct broker *broker = fix->self;
+        assert_true(test_host_wait_logged(fix->th, "topic_declared_kept", 1) >= 1);
+
+        const struct catalog_image *image = catalog_get(broker->catalog);
+        const struct catalog_topic *topic = catalog_find(image, "a");
+        struct declared_raises left;
+        assert_string_equal(catalog_setting(topic, rows[i].then_key, NULL), rows[i].then_value);
+        broker_declarations_raises(broker, topic, &left);
+        assert_int_equal(left.count, 0);
+
+        catalog_unref(image);
+        fix_free(fix);
+    }
+}
+
+static void test_declared_retention_holds_before_it_is_stored(void **state)
+{
+    static const char *const declared = "retention.ms=1h";
+    (void)state;
+    struct fixture *fix = restart_declared("retention.ms", "1", &declared, STI_E_UNAVAILABLE);
+
+    assert_int_equal(replica_values(fix).retention_ms, 3600000);
+    assert_int_equal(test_host_logged(fix->th, "topic_declared_kept"), 0);
+
+    FAKE_SET(fix->fm, propose_status, STI_OK);
+    assert_int_equal(test_host_wait_logged(fix->th, "topic_declared_kept", 1), 1);
+    assert_int_equal(test_host_logged(fix->th, "topic_differs"), 0);
+
+    assert_int_equal(fix_alter(fix, "a", -1, "retention.ms", "59m"), STI_E_INVALID_ARGUMENT);
+    assert_int_equal(fix_alter(fix, "a", -1, "retention.ms", "2h"), STI_OK);
     fix_free(fix);
 }
 
@@ -345,6 +431,8 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_declared),
+        cmocka_unit_test(test_declared_settings_are_only_raised),
+        cmocka_unit_test(test_declared_retention_holds_before_it_is_stored),
         cmocka_unit_test(test_declared_and_half_deleted),
         cmocka_unit_test(test_declared_wrong),
         cmocka_unit_test(test_declared_where_it_cannot_be),

@@ -6,6 +6,7 @@
 
 #include "broker/topics/admin.h"
 #include "broker/topics/claims.h"
+#include "broker/topics/declarations.h"
 #include "lib/base/xalloc.h"
 
 /* What an alteration needs to know of its topic. */
@@ -126,6 +127,9 @@ static int alter_check_storage(struct broker *broker, struct sti_topic_change *c
     rc =
         topic_config_check_combination(settings->entries, settings->count, replicas_fewest(catalog),
                                        settings->is_kafka_on_one_node, &values, err);
+    if (rc == STI_OK) {
+        rc = broker_declarations_check_change(broker, catalog->name, before, values, err);
+    }
     if (rc == STI_OK) {
         bool grows = call->partitions > catalog->partition_count;
         rc = broker_topic_engines_check(broker, &values, grows ? NULL : &before, err);

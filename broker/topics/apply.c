@@ -28,6 +28,7 @@
 #include "broker/recovery/recovery.h"
 #include "broker/topics/admin.h"
 #include "broker/topics/claims.h"
+#include "broker/topics/declarations.h"
 #include "broker/topics/validators.h"
 #include "broker/users/users.h"
 #include "lib/base/buffer.h"
@@ -94,11 +95,17 @@ static struct broker_partition *partition_new(struct broker_topic *topic,
 }
 
 /* The values that the local replicas of a topic use. */
-static void config_of(const struct broker *broker, const struct catalog_topic *topic,
+static void config_of(struct broker *broker, const struct catalog_topic *topic,
                       struct topic_config *out)
 {
     const struct topic_config_defaults defaults = broker_topic_defaults(broker, topic);
     topic_config_of(&defaults, topic, out);
+
+    /* The replicas on other nodes need the declaration in the settings. */
+    if (broker_declarations_protect(broker, topic->name, out) != NULL) {
+        broker_declarations_put(broker, topic->name, DECLARED_RAISE);
+        broker_declared_start_background(broker);
+    }
 }
 
 /* Give the local topic the first `count` committed partitions. A deleted topic also gets those that
@@ -612,6 +619,15 @@ static void reconfigure_all(struct broker *broker, const struct catalog_image *i
         }
         broker_topic_unref(topic);
     }
+}
+
+void broker_topics_reconfigure(struct broker *broker)
+{
+    pthread_mutex_lock(&broker->admin_mu);
+    if (broker->topics->booted) {
+        reconfigure_all(broker, broker->catalog->image);
+    }
+    pthread_mutex_unlock(&broker->admin_mu);
 }
 
 /* Tell `streamit doctor` if another node keeps this one from waiting for the syncs of followers. */

@@ -1,21 +1,24 @@
-/* declared.c -- creates the topics that the configuration declares.
+/* declared.c -- applies the topics that the configuration declares.
  *
  * The checks that need no metadata run when the broker is created, so `--check` reports their
  * errors too. A standalone node creates missing topics before it is ready. An existing topic is
- * never changed: if it differs from its declaration, a warning lists the differences.
+ * changed only so that it keeps more (declarations.h); a warning lists the other differences.
  *
  * A declaration that this node can never apply stops the start with STI_E_CONFIG and its location
  * in the file. Any other failure, such as a full disk, is logged, and the node serves the other
  * topics. After a crash during the start, the next start creates what is missing.
  *
  * A clustered node creates the topics one by one after it has joined, and retries until enough
- * nodes are up. Several nodes may declare the same topic; the first command creates it.
+ * nodes are up. Several nodes may declare the same topic; the first command creates it. The
+ * topics that a reload adds are created in the same way.
  */
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
 
 #include "broker/topics/admin.h"
+#include "broker/topics/declarations.h"
+#include "lib/base/retention_unit.h"
 #include "lib/base/xalloc.h"
 #include "streamit/fault.h"
 
@@ -112,6 +115,13 @@ static int settings_check(const struct sti_host *host, const struct topic_config
     int rc = broker_topic_settings_check(&d->call, false, err);
     if (rc != STI_OK) {
         return rc;
+    }
+
+    for (uint32_t i = 0; i < d->call.config_count; i++) {
+        rc = retention_unit_check(d->settings[i].key, d->settings[i].value, err);
+        if (rc != STI_OK) {
+            return sti_err_wrap(err, rc, "%s", d->settings[i].key);
+        }
     }
 
     const struct catalog_topic draft = {
@@ -226,6 +236,9 @@ static void compare(struct broker *broker, const struct broker_declared *declara
     warn_if_number_differs(broker, declaration, "replication", catalog->replication,
                            declaration->replication);
 
+    struct declared_raises raises;
+    broker_declarations_raises(broker, catalog, &raises);
+
     const struct topic_config_defaults defaults = broker_topic_defaults(broker, catalog);
     for (uint32_t i = 0; i < d->call.config_count; i++) {
         const char *key = d->settings[i].key;
@@ -235,6 +248,12 @@ static void compare(struct broker *broker, const struct broker_declared *declara
 
         topic_config_text(key, &defaults, catalog, a, sizeof a);
         topic_config_text(key, &defaults, &draft, b, sizeof b);
+
+        for (uint32_t k = 0; k < raises.count; k++) {
+            if (strcmp(raises.settings[k].key, key) == 0) {
+                (void)snprintf(a, sizeof a, "%s", raises.settings[k].value);
+            }
+        }
 
         if (strcmp(a, b) != 0) {
             warn_differs(broker, declaration, key, a, b);
@@ -304,6 +323,11 @@ int broker_declared_start(struct broker *broker, struct sti_err *err)
 {
     const struct broker_topics_conf *conf = broker->topics->conf;
     int rc = STI_OK;
+
+    while (broker_declarations_take(broker, DECLARED_CREATE) != NULL) {
+        /* They are created here, in the order of the file. */
+    }
+
     for (size_t i = 0; rc == STI_OK && i < conf->declared.count; i++) {
         const struct broker_declared *declaration = declaration_at(conf, i);
         struct declared_call d;
@@ -330,78 +354,179 @@ int broker_declared_start(struct broker *broker, struct sti_err *err)
     return rc;
 }
 
-/* ---- in a cluster --------------------------------------------------------------------------- */
+/* ---- in the background ---------------------------------------------------------------------- */
 
-/* A creation that runs in the background. */
+/* A creation or an alteration. Only one runs at a time, and its end schedules the next one. */
 struct background_call {
     struct declared_call d;
     struct broker *broker;
     const struct broker_declared *declaration;
+    struct declared_raises raises;
+    struct sti_config_entry entries[DECLARED_RAISES_MAX];
+    const struct sti_config_entry *entry_pointers[DECLARED_RAISES_MAX];
 };
 
-static void background_done(struct sti_topic_change *call)
+static bool is_temporary(int status)
 {
-    struct background_call *background = call->user;
+    return status == STI_E_UNAVAILABLE || status == STI_E_TIMED_OUT ||
+           status == STI_E_NOT_CONTROLLER || status == STI_E_THROTTLED;
+}
+
+static void background_end(struct background_call *background, enum declared_work work, bool retry)
+{
     struct broker *broker = background->broker;
-    struct sti_err err;
-    int rc = call->status;
-    bool retry = rc == STI_E_UNAVAILABLE || rc == STI_E_TIMED_OUT || rc == STI_E_NOT_CONTROLLER;
 
-    if (!retry && rc != STI_E_ALREADY_EXISTS && /* another node created it first */
-        creation_result(broker, background->declaration, call, &err) != STI_OK) {
-        sti_log(broker->host, STI_LOG_ERROR, "topic_declared_failed", err.msg,
-                STI_F_STR("topic", background->declaration->name));
+    if (retry) {
+        broker_declarations_put(broker, background->declaration->name, work);
     }
-
-    broker->topics->declared += retry ? 0 : 1;
     call_fini(&background->d);
     free(background);
+
+    atomic_store(&broker->topics->declared_busy, false);
     broker_periodic_task_schedule(&broker->topics->declared_task,
                                   sti_now_us(broker->host) +
                                       (retry ? RETRY_MS * UINT64_C(1000) : 0));
 }
 
+static void creation_done(struct sti_topic_change *call)
+{
+    struct background_call *background = call->user;
+    struct broker *broker = background->broker;
+    struct sti_err err;
+    bool retry = is_temporary(call->status);
+
+    if (!retry && call->status != STI_E_ALREADY_EXISTS && /* another node created it first */
+        creation_result(broker, background->declaration, call, &err) != STI_OK) {
+        sti_log(broker->host, STI_LOG_ERROR, "topic_declared_failed", err.msg,
+                STI_F_STR("topic", background->declaration->name));
+    }
+    background_end(background, DECLARED_CREATE, retry);
+}
+
+static void creation_begin(struct background_call *background)
+{
+    struct broker *broker = background->broker;
+    const char *name = background->declaration->name;
+
+    pthread_mutex_lock(&broker->admin_mu);
+    const struct catalog_topic *catalog = catalog_find(broker->catalog->image, name);
+    bool wait = catalog == NULL && broker_is_being_deleted(broker, name);
+
+    if (catalog != NULL) {
+        compare(broker, background->declaration, &background->d, catalog);
+    }
+    pthread_mutex_unlock(&broker->admin_mu);
+
+    if (catalog != NULL || wait) {
+        background_end(background, DECLARED_CREATE, wait);
+        return;
+    }
+
+    background->d.call.done = creation_done;
+    broker_topic_create(broker, &background->d.call);
+}
+
+static void raise_done(struct sti_topic_change *call)
+{
+    struct background_call *background = call->user;
+    const struct broker_declared *declaration = background->declaration;
+    const struct sti_host *host = background->broker->host;
+    bool retry = is_temporary(call->status);
+
+    for (uint32_t i = 0; call->status == STI_OK && i < call->config_count; i++) {
+        sti_log(host, STI_LOG_INFO, "topic_declared_kept",
+                "changed a topic, so that it keeps what its declaration keeps",
+                STI_F_STR("topic", declaration->name), STI_F_STR("setting", call->config[i]->key),
+                STI_F_STR("value", call->config[i]->value), STI_F_STR("where", declaration->where));
+    }
+
+    if (call->status != STI_OK && call->status != STI_E_UNKNOWN_TOPIC && !retry) {
+        sti_log(host, STI_LOG_ERROR, "topic_declared_failed", call->err.msg,
+                STI_F_STR("topic", declaration->name), STI_F_STR("where", declaration->where));
+    }
+    background_end(background, DECLARED_RAISE, retry);
+}
+
+static void raise_begin(struct background_call *background)
+{
+    struct broker *broker = background->broker;
+    struct declared_raises *raises = &background->raises;
+    struct sti_topic_change *call = &background->d.call;
+
+    /* The change that has asked for this is published under admin_mu. */
+    pthread_mutex_lock(&broker->admin_mu);
+    const struct catalog_topic *topic = catalog_find(broker->catalog->image, call->name);
+    if (topic != NULL) {
+        broker_declarations_raises(broker, topic, raises);
+    }
+    pthread_mutex_unlock(&broker->admin_mu);
+
+    if (raises->count == 0) {
+        background_end(background, DECLARED_RAISE, false);
+        return;
+    }
+
+    for (uint32_t i = 0; i < raises->count; i++) {
+        background->entries[i] = (struct sti_config_entry){.key = raises->settings[i].key,
+                                                           .value = raises->settings[i].value};
+        background->entry_pointers[i] = &background->entries[i];
+    }
+
+    call->request = &broker_internal_request;
+    call->partitions = call->replication = -1;
+    call->config = background->entry_pointers;
+    call->config_count = raises->count;
+    call->done = raise_done;
+
+    if (broker_alter_topic(broker, call, NULL) != STI_OK) { /* the node is stopping */
+        background_end(background, DECLARED_RAISE, true);
+    }
+}
+
 uint64_t broker_declared_run(void *ctx)
 {
     struct broker *broker = ctx;
-    const struct broker_topics_conf *conf = broker->topics->conf;
-    struct sti_err err;
+    if (broker_node_check_serving(broker, NULL) != STI_OK ||
+        atomic_load(&broker->topics->declared_busy)) {
+        return BROKER_NEVER;
+    }
 
-    if (broker->topics->declared == conf->declared.count) {
+    const struct broker_declared *declaration = broker_declarations_take(broker, DECLARED_RAISE);
+    bool raises = declaration != NULL;
+    if (!raises) {
+        declaration = broker_declarations_take(broker, DECLARED_CREATE);
+    }
+    if (declaration == NULL) {
         return BROKER_NEVER;
     }
 
     struct background_call *background = xcalloc(1, sizeof *background);
     background->broker = broker;
-    background->declaration = declaration_at(conf, broker->topics->declared);
-    bool ok = call_init(&background->d, background->declaration, &err) == STI_OK;
-    background->d.call.done = background_done;
+    background->declaration = declaration;
+    atomic_store(&broker->topics->declared_busy, true);
+
+    struct sti_err err;
+    int rc = call_init(&background->d, declaration, &err);
     background->d.call.user = background;
 
-    pthread_mutex_lock(&broker->admin_mu);
-    const struct catalog_topic *catalog =
-        catalog_find(broker->catalog->image, background->declaration->name);
-    bool wait = catalog == NULL && broker_is_being_deleted(broker, background->declaration->name);
-
-    if (catalog != NULL && ok) {
-        compare(broker, background->declaration, &background->d, catalog);
+    if (rc != STI_OK) {
+        sti_log(broker->host, STI_LOG_ERROR, "topic_declared_failed", err.msg,
+                STI_F_STR("topic", declaration->name));
+        background_end(background, DECLARED_CREATE, false);
+    } else if (raises) {
+        raise_begin(background);
+    } else {
+        creation_begin(background);
     }
-    pthread_mutex_unlock(&broker->admin_mu);
+    return BROKER_NEVER;
+}
 
-    if (ok && catalog == NULL && !wait) {
-        broker_topic_create(broker, &background->d.call);
-        return BROKER_NEVER;
+void broker_declared_reload(struct broker *broker, struct sti_option_rows rows)
+{
+    if (broker_declarations_set(broker, rows)) {
+        broker_topics_reconfigure(broker);
+        broker_declared_start_background(broker);
     }
-
-    call_fini(&background->d);
-    free(background);
-    if (catalog == NULL) {
-        return sti_now_us(broker->host) + RETRY_MS * UINT64_C(1000);
-    }
-
-    /* The topic exists: go on with the next declaration at once. */
-    broker->topics->declared++;
-    return sti_now_us(broker->host);
 }
 
 void broker_declared_start_background(struct broker *broker)

@@ -1,6 +1,7 @@
 /* topics.c -- initializes and destroys the state of this folder. */
 #include "broker/topics/admin.h"
 #include "broker/topics/claims.h"
+#include "broker/topics/declarations.h"
 #include "broker/topics/validators.h"
 #include "streamit/internal/cluster.pb-c.h"
 
@@ -20,6 +21,7 @@ void broker_topics_init(struct broker *broker, const void *conf)
                               broker);
     broker_owners_init(broker);
     broker_claims_init(broker);
+    broker_declarations_init(broker);
 }
 
 void broker_topics_fini(struct broker *broker)
@@ -34,5 +36,6 @@ void broker_topics_fini(struct broker *broker)
     broker_orphans_fini(broker);
     broker_owners_fini(broker);
     broker_claims_fini(broker);
+    broker_declarations_fini(broker);
     pthread_mutex_destroy(&broker->topics->wanted_mu);
 }

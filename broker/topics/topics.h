@@ -114,9 +114,9 @@ struct broker_topics {
     struct broker_periodic_task validators_task; /* reports missing validators: validators.c */
     struct broker_periodic_task recheck;         /* see broker_recheck_run */
     uint32_t disks_down;                         /* separate disks, at its last run */
-    struct broker_periodic_task
-        declared_task; /* creates declared topics in a cluster: declared.c */
-    size_t declared;   /* the number of declarations that are finished */
+    struct broker_periodic_task declared_task;   /* applies the declarations: declared.c */
+    struct broker_declarations *declarations;    /* see declarations.h */
+    atomic_bool declared_busy;                   /* a call of that task is in flight */
     struct {
         struct broker_periodic_task periodic_task;
         bool reported; /* orphans were logged; only the periodic task writes this, under admin_mu */
@@ -194,9 +194,13 @@ int broker_declared_check(const struct sti_host *host, const struct topic_config
 /* Create the missing declared topics on a standalone node, and wait for them.
  * @return STI_OK, STI_E_CONFIG */
 int broker_declared_start(struct broker *broker, struct sti_err *err);
-/* Create the missing declared topics on a clustered node, in the background. Temporary failures are
- * retried, and others are logged. */
+/* Apply the declarations in the background, once the node serves. Temporary failures are retried,
+ * and others are logged. */
 void broker_declared_start_background(struct broker *broker);
+/* Take the declarations of a reload. `rows` is borrowed until the broker ends. */
+void broker_declared_reload(struct broker *broker, struct sti_option_rows rows);
+/* Give all local replicas their values again (apply.c). */
+void broker_topics_reconfigure(struct broker *broker);
 /* Periodic task function: handle the next declaration. Its completion schedules the next run. */
 uint64_t broker_declared_run(void *ctx);
 

@@ -71,22 +71,44 @@ class Declared(TopicCase):
         node.restart()  # a declaration is a wish for every start
         self.assertIn("a", self.cli(node, "topic", "list").out)
 
-    def test_a_reload_waits_for_a_restart(self):
-        path, _ = self.config('topics: ( { name = "a"; } );\n')
-        node = self.node(config=path).start()
-        self.config('\n\ntopics: ( { name = "a"; } );\n')  # elsewhere, but the same
-        node.process.send_signal(signal.SIGHUP)
-        node.wait_log("reloaded")
-        self.assertFalse([line for line in node.logs() if line["event"] == "reload_waits"])
-        self.config('topics: ( { name = "a"; }, { name = "b"; } );\n')
-        node.process.send_signal(signal.SIGHUP)
-        self.assertEqual(node.wait_log("reload_waits")["option"], "topics")
+    def test_a_reload_applies_declarations(self):
+        def declare(retention, more=""):
+            return self.config(f'topics: ( {{ name = "a"; config = [ "retention.ms={retention}" ]; }} {more} );\n')[0]
+
+        node = self.node(config=declare("1d")).start()
+        declare("30")
+        self.assertIn("has no unit", self.cli(node, "reload", status=1).err)
+
+        declare("2d", ', { name = "b"; }')
+        self.cli(node, "reload")
+        self.assertEqual(node.wait_log("topic_declared_kept")["value"], "172800000")
+        node.wait_log("topic_declared", topic="b")
+
+        shorten = ("topic", "alter", "a", "--config", "retention.ms=1h")
+        self.assertIn("declaration keeps", self.cli(node, *shorten, status=1).err)
+        self.cli(node, "topic", "delete", "b")
+        declare("1h", ', { name = "b"; }')
+        self.cli(node, "reload")
+        self.assertEqual(node.wait_log("topic_differs")["is"], "172800000")
+        self.cli(node, *shorten)
         self.assertNotIn("b", self.cli(node, "topic", "list").out.split())
+
+    def test_a_small_retention_needs_a_unit(self):
+        path, _ = self.config("")
+        text = harness.read(path).decode()
+        with open(path, "w", encoding="utf-8") as file:
+            file.write(text.replace("\nbroker: {", "\nbroker: { retention_ms = 30;", 1))
+
+        for args in ([path], [harness.CONFIG, "--set", "broker.retention_bytes=30"]):
+            out = self.daemon("--check", "--set", f"node.data_dir={self.path('none')}", "--config", *args)
+            self.assertEqual(out.status, 2, repr(out))
+            self.assertRegex(out.err, "broker.retention_(ms|bytes).*: 30 has no unit")
 
     def test_refused_with_file_and_line(self):
         for group, *words in (
             ('name = "a/b";', "topics[0].name", "character 2"),
             ('name = "a"; config = [ "segment.bytes=1" ];', "topics[0]", "segment.bytes", "from 16k"),
+            ('name = "a"; config = [ "retention.ms=30" ];', "retention.ms: 30 has no unit"),
             ('name = "a"; config = [ "no.such=1" ];', "no.such"),
             ('name = "a"; config = [ "segment.bytes" ];', "KEY=VALUE"),
             ('name = "a"; partitions = 20001;', "broker.partitions_per_topic_max = 20000"),
