@@ -113,9 +113,10 @@ static int64_t follower_rate(const struct catalog_image *image)
     return rate == NULL ? 0 : strtoll(rate, NULL, 10);
 }
 
-/* The replicas of this node that have a leader and are not in sync. */
+/* The replicas of this node that are not in sync with a leader. */
 struct behind {
     uint32_t moved, others; /* moved: added by a reassignment that has not ended */
+    uint32_t offline;       /* without a leader; not among those two */
     bool needed;            /* the partition of one has too few in-sync replicas to take records */
 };
 
@@ -130,6 +131,7 @@ static struct behind count_behind(const struct catalog_image *image, int32_t nod
             const struct catalog_partition *p = &topic->partitions[i];
             int index = catalog_replica_index(p, node_id);
             uint32_t own = index < 0 || p->leader < 0 ? 0 : (1u << index) & ~p->isr;
+            behind.offline += index >= 0 && p->leader < 0;
             behind.moved += (own & p->joining) != 0;
             behind.others += (own & ~p->joining) != 0;
             behind.needed |= own != 0 && (uint32_t)__builtin_popcount(p->isr) < p->min_insync;
@@ -161,14 +163,28 @@ static void update_throttle(struct broker *broker, const struct catalog_image *i
 }
 
 /* End the condition when this process has joined, and its replicas are in sync for the first time.
- * It never returns, so that a probe does not flap when a replica lags. */
-static void check_caught_up(struct broker *broker, const struct catalog_image *image)
+ * It never returns, so that a probe does not flap when a replica lags.
+ *
+ * An offline partition delays that only for as long as an election can take. After that it needs
+ * another node or an operator, and must not keep clients from all other partitions. */
+void broker_cluster_check_caught_up(struct broker *broker, const struct catalog_image *image)
 {
+    enum { ELECTION_SESSIONS = 5 };
+    struct broker_cluster *cluster = broker->cluster;
     const struct sti_node *self = broker->host->node;
     const struct catalog_node *node = catalog_node(image, self->node_id);
     bool joined = node != NULL && node->incarnation == self->incarnation && !node->fenced;
 
-    if (broker->cluster->catching_up && joined && count_behind(image, self->node_id).others == 0) {
+    if (!cluster->catching_up || !joined) {
+        return;
+    }
+
+    uint64_t now_us = sti_now_us(broker->host), unset = 0;
+    (void)atomic_compare_exchange_strong(&cluster->elections_due_us, &unset,
+                                         now_us + ELECTION_SESSIONS * broker_session_us(broker));
+
+    const struct behind behind = count_behind(image, self->node_id);
+    if (behind.others == 0 && (behind.offline == 0 || now_us >= cluster->elections_due_us)) {
         report_catching_up(broker, false);
     }
 }
@@ -194,7 +210,7 @@ void broker_cluster_before_publish(struct broker *broker, const struct catalog_i
     if (previous != NULL && current != NULL && !other_registered) {
         broker->cluster->replaced |= memcmp(previous->disk_id, current->disk_id, 16) != 0;
     }
-    check_caught_up(broker, after);
+    broker_cluster_check_caught_up(broker, after);
     update_throttle(broker, after);
 
     broker->cluster->nodes_changed = broker->clustered && before->nodes != after->nodes;

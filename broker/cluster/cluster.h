@@ -180,7 +180,8 @@ struct broker_cluster {
     bool nodes_changed; /* the image being published changes the nodes. @thread state machine */
     int64_t throttle;   /* the rate that replication was last given. @thread state machine */
     bool replaced;      /* this process has registered a new data folder. @thread state machine */
-    bool catching_up;   /* its replicas were never all in sync. @thread state machine */
+    atomic_bool catching_up;           /* its replicas were never all in sync */
+    _Atomic uint64_t elections_due_us; /* see broker_cluster_check_caught_up; 0: not joined yet */
     struct {
         struct sti_collector collector;
         struct broker *broker;
@@ -472,6 +473,8 @@ void broker_follower_query_on_role(struct broker_partition *part);
 
 /* Periodic task function: check the partitions of this node for stalls. @thread urgent */
 uint64_t broker_watchdog_run(void *ctx);
+/* End the condition catching_up if the replicas of this node are in sync. Any thread. */
+void broker_cluster_check_caught_up(struct broker *broker, const struct catalog_image *image);
 
 /* ---- log_election.c: pure functions --------------------------------------------------------- */
 

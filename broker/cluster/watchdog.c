@@ -162,6 +162,11 @@ uint64_t broker_watchdog_run(void *ctx)
     release_clients(broker, &found, around.fenced);
     report_followers(broker, &found, around.reached_by_all, now);
 
+    /* The wait for offline partitions ends without a new image. */
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    broker_cluster_check_caught_up(broker, image);
+    catalog_unref(image);
+
     /* A controller whose disk hangs makes way for a healthy node. The backoff keeps it from
      * resigning at every check. */
     bool should_resign =

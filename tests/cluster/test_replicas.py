@@ -157,6 +157,41 @@ class Replicas(LoadCase):
         self.assertEqual(waiting.wait(harness.WAIT_S), 0)
         harness.until("the replica has moved", lambda: cluster.partitions("old")[0]["replicas"] == [target.id])
 
+    def test_in_sync_waits_a_limited_time_for_an_offline_partition(self):
+        cluster = self.cluster(sets=["broker.session_timeout_ms=1s"]).start()
+        cluster.wait_formed()
+        self.cli(cluster.servers, "topic", "create", "t", "--replication", 2)
+        cluster.wait_in_sync("t")
+        leader = cluster.leader("t", 0)
+        (follower,) = (cluster[i] for i in cluster.partitions("t")[0]["replicas"] if i != leader.id)
+
+        follower.stop()
+        self.cli(cluster.servers, "produce", "t", data=b"x\n")
+        leader.kill()
+        began = time.monotonic()
+        follower.start()
+        harness.until("the wait has ended", lambda: follower.get("/in-sync")[0] == 200)
+        self.assertGreater(time.monotonic() - began, 5)
+
+    def test_a_declaration_holds_on_nodes_with_another_file(self):
+        cluster = self.cluster()
+        for node, retention in (cluster[1], "1h"), (cluster[2], "-1"):
+            text = harness.read(node.config).decode()
+            node.config = self.path(f"{node.name}.cfg")
+            with open(node.config, "w", encoding="utf-8") as file:
+                file.write(f'{text}\ntopics: ( {{ name = "t"; config = [ "retention.ms={retention}" ]; }} );')
+
+        def keeps_everything():
+            described = cluster.ask("topic", "describe", "t", server=cluster[3].server)
+            return described and described["config"]["retention.ms"]["value"] == "-1"
+
+        cluster.start()
+        harness.until("the longest retention is stored", keeps_everything)
+        since = len(cluster[2].logs())
+        self.cli(cluster[3], "topic", "alter", "t", "--config", "retention.ms=2h")
+        cluster[2].wait_log("topic_declared_kept", since)
+        harness.until("the declaration is restored", keeps_everything)
+
     def test_in_sync_waits_for_a_restarted_node(self):
         cluster = self.cluster().start()
         cluster.wait_formed()
