@@ -132,11 +132,16 @@ int broker_authenticate(void *self, const struct sti_credentials *credentials, c
     if (rc == STI_OK) {
         rc = broker_check_not_plugin(principal, err);
     }
-    if (rc == STI_OK && principal[0] != '\0') {
+
+    /* A node that starts has not applied the newest logouts and passwords yet. */
+    bool may_be_revoked =
+        strcmp(credentials->mechanism, "none") != 0 && strcmp(credentials->mechanism, "x509") != 0;
+    if (rc == STI_OK && principal[0] != '\0' && !(starting && may_be_revoked)) {
         return STI_OK;
     }
 
     if (starting) {
+        principal[0] = '\0';
         rc = sti_err_set(err, STI_E_UNAVAILABLE, "the node is starting");
     } else if (rc == STI_OK) {
         rc = sti_err_set(err, STI_E_UNAUTHENTICATED, "%s returned no principal", auth->name);

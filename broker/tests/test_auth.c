@@ -346,6 +346,16 @@ static void test_authenticate(void **state)
     assert_int_equal(fix->vt->authenticate(fix->self, &c, principal, sizeof principal, &err),
                      STI_E_UNSUPPORTED);
     assert_int_equal(test_host_metric(fix->th, "streamit_unauthenticated_total", NULL), 3);
+
+    /* A node that starts may not know yet that a valid token is revoked. */
+    struct broker *broker = fix->self;
+    c = (struct sti_credentials){
+        .struct_size = sizeof c, .mechanism = "bearer", .secret = "root", .secret_len = 4};
+    atomic_store(&broker->state, BROKER_CREATED);
+    int rc = fix->vt->authenticate(fix->self, &c, principal, sizeof principal, &err);
+    atomic_store(&broker->state, BROKER_SERVING);
+    assert_int_equal(rc, STI_E_UNAVAILABLE);
+    assert_string_equal(principal, "");
 }
 
 /* Start over: the broker of the fixture is not started. @return what start says */

@@ -30,6 +30,7 @@ struct verdict {
     uint32_t allowed, denied;
     uint32_t denied_by_marked; /* the part of `denied` that comes from rules with the mark */
     uint32_t allowed_by_full;  /* the part of `allowed` that comes from full rules */
+    uint32_t allowed_by_name;  /* the part of `allowed` that comes from rules without a * */
 
     /* For a dry run: an operation, and a rule that allows it and one that denies it, or NULL. */
     uint32_t explained;
@@ -381,7 +382,9 @@ static void apply_rule(const struct acl_rule *rule, uint32_t allowable, struct v
         verdict->denied |= bits;
         verdict->denied_by_marked |= rule->kafka ? bits : 0;
     } else {
-        verdict->allowed |= allowable & (rule->own ? bits : bits & kafka_operations(&rule->acl));
+        uint32_t allowed = allowable & (rule->own ? bits : bits & kafka_operations(&rule->acl));
+        verdict->allowed |= allowed;
+        verdict->allowed_by_name |= rule->prefix ? 0 : allowed;
     }
 
     if (rule->full) {
@@ -489,6 +492,20 @@ static struct verdict verdict_of(const struct acl_state *state, const struct cli
         verdict.allowed = ~0u;
     }
     return verdict;
+}
+
+/* The topic _schemas has the schemas of all topics, and the registry shows one only to a client that
+ * may describe its topic. So the others need a rule that names _schemas. */
+static bool reveals_schemas(const struct acl_state *state, const struct client *client,
+                            const char *topic, const struct verdict *verdict)
+{
+    if (strcmp(topic, "_schemas") != 0 || (verdict->allowed_by_name & BIT(READ)) != 0 ||
+        principal_is_plugin(client->principal)) {
+        return false;
+    }
+
+    struct verdict all = verdict_of(state, client, STI_RESOURCE_TOPIC_PREFIX, "");
+    return (all.allowed & ~all.denied & BIT(DESCRIBE)) == 0;
 }
 
 /* True if a rule of `principal`, which may be NULL, allows an operation on some topic. */
@@ -663,6 +680,11 @@ int acl_authorize(void *self, const struct sti_request *request, int operation, 
                 verdict.allowed |= BIT(CREATE);
                 verdict.allowed_by = cluster.allowed_by;
             }
+        }
+
+        if (operation == STI_OP_READ && resource == STI_RESOURCE_TOPIC &&
+            reveals_schemas(shard->state, &client, name, &verdict)) {
+            verdict.allowed &= ~BIT(READ);
         }
 
         bool is_any_name = is_dry_run && name[0] == '\0' && resource == STI_RESOURCE_TOPIC;

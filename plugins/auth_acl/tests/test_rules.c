@@ -288,6 +288,31 @@ static void test_the_rules_for_hosts_of_one_principal_and_name_have_a_limit(void
     assert_int_equal(add_host_rule(ACL_HOST_RULES_MAX, "u"), STI_OK);
 }
 
+static void test_schemas_of_hidden_topics_need_a_rule_by_name(void **state)
+{
+    static const char *const entries[] = {
+        "rule\tCert:all\ttopic\t*\tread\tallow",   "rule\tCert:most\ttopic\t*\tread\tallow",
+        "rule\tCert:most\ttopic\tpay\tall\tdeny",  "rule\tCert:named\ttopic\t_schemas\tread\tallow",
+        "rule\tCert:named\ttopic\tpay\tall\tdeny", "rule\tCert:prefix\ttopic\t_*\tread\tallow"};
+    static const struct {
+        const char *principal;
+        bool reads;
+    } rows[] = {
+        {"Cert:all", true}, {"Cert:most", false}, {"Cert:named", true}, {"Cert:prefix", false}};
+    (void)state;
+
+    assert_int_equal(acl_load(&acl, 2, entries, sizeof entries / sizeof *entries, NULL), STI_OK);
+    for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
+        const struct sti_request request = {.principal = rows[i].principal};
+        int rc = acl_authorize(&acl, &request, STI_OP_READ, STI_RESOURCE_TOPIC, "_schemas", NULL);
+        assert_int_equal(rc == STI_OK, rows[i].reads);
+
+        /* The mirror must see whether the topic exists. */
+        rc = acl_authorize(&acl, &request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, "_schemas", NULL);
+        assert_int_equal(rc, STI_OK);
+    }
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -302,6 +327,7 @@ int main(void)
         cmocka_unit_test(test_rules_for_the_cluster_while_anonymous_clients_are_allowed),
         cmocka_unit_test(test_a_node_without_the_provider_loads_its_rule),
         cmocka_unit_test(test_the_rules_for_hosts_of_one_principal_and_name_have_a_limit),
+        cmocka_unit_test(test_schemas_of_hidden_topics_need_a_rule_by_name),
     };
     return cmocka_run_group_tests(tests, setup, teardown);
 }
