@@ -64,6 +64,12 @@ static bool is_address(const char *text, size_t len)
 
 static int addresses_check(const char *text, struct sti_err *err)
 {
+    /* A password may contain commas, so no part of such a text is quoted. */
+    if (strpbrk(text, "@?=") != NULL) {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "to: expected HOST:PORT. A user and password belong in properties");
+    }
+
     do {
         text += strspn(text, " ");
         size_t len = strcspn(text, ",");

@@ -6,6 +6,7 @@
 #include <unistd.h>
 
 #include "dev.h"
+#include "lib/base/secret.h"
 #include "lib/base/units.h"
 #include "lines.h"
 
@@ -32,8 +33,30 @@ static int add_user(struct dev *dev, const char *text)
         return cli_usage(dev->cli, "--user: expected NAME:PASSWORD");
     }
 
-    json_object_set_new_nocheck(dev->users, dev_format(dev, "%.*s", len, text),
-                                json_string_nocheck(text + len + 1));
+    const char *name = dev_format(dev, "%.*s", len, text), *password = text + len + 1;
+    char *content = NULL;
+    struct sti_err err;
+
+    if (strncmp(password, "env:", strlen("env:")) == 0) {
+        password = cli_or_env(NULL, password + strlen("env:"));
+    } else if (strncmp(password, "file:", strlen("file:")) == 0) {
+        const char *file = password + strlen("file:");
+        if (file[0] != '\0') {
+            (void)cli_secret_read(CLI_PASSWORD, file, name, &content, &err);
+        }
+        password = content;
+    }
+
+    bool is_missing = password == NULL || password[0] == '\0';
+    if (!is_missing) {
+        json_object_set_new_nocheck(dev->users, name, json_string_nocheck(password));
+    }
+    secret_free(content);
+
+    if (is_missing) {
+        return cli_usage(dev->cli, "--user %s: its variable or file is empty, or cannot be read",
+                         name);
+    }
     return CLI_CONTINUE;
 }
 
@@ -492,7 +515,8 @@ static const struct cli_option dev_options[] = {
      "flush.policy=onroll)"},
     {"user", "NAME:PASSWORD", OPT_USER,
      "require a login, and create this user; repeatable. The first is a superuser, and the others "
-     "need `streamit acl add`. Other users of this machine can see the password"},
+     "need `streamit acl add`. PASSWORD can be env:VARIABLE or file:PATH; otherwise ps shows "
+     "it for a moment"},
     {"set", "PATH=VALUE", OPT_SET,
      "set an option of all nodes, and load the plugin that it names; repeatable. A port applies "
      "only to the first node"},

@@ -8,6 +8,7 @@
 #include "commands.h"
 #include "dev.h"
 #include "exec.h"
+#include "lib/base/arguments.h"
 #include "lib/base/long_options.h"
 #include "lib/base/secret.h"
 #include "lib/base/stdfds.h"
@@ -307,6 +308,7 @@ int main(int argc, char **argv)
     struct cli cli = {
         .credentials = &credentials, .timeout_ms = 30000, .client_id = "streamit-cli"};
 
+    argv = arguments_take(argc, argv);
     stdfds_init();
     tune_malloc();
     signals_init();

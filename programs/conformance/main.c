@@ -10,6 +10,7 @@
 #include <string.h>
 #include <sys/random.h>
 
+#include "lib/base/arguments.h"
 #include "lib/base/long_options.h"
 #include "lib/base/xalloc.h"
 #include "runner.h"
@@ -344,7 +345,7 @@ int main(int argc, char **argv)
 {
     const char **sets = xcalloc((size_t)argc + 1, sizeof *sets);
     const char **cases = xcalloc((size_t)argc + 1, sizeof *cases);
-    int status = run(argc, argv, sets, cases);
+    int status = run(argc, arguments_take(argc, argv), sets, cases);
 
     free(sets);
     free(cases);

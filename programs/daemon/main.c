@@ -28,6 +28,7 @@
 #include "kafka_variables.h"
 #include "kernel/node.h"
 #include "kernel/plugin/calls.h"
+#include "lib/base/arguments.h"
 #include "lib/base/cgroup.h"
 #include "lib/base/cores.h"
 #include "lib/base/long_options.h"
@@ -456,6 +457,7 @@ int main(int argc, char **argv)
     struct args args = {.program = argv[0], .log_format = -1};
     sigset_t waited;
 
+    argv = arguments_take(argc, argv);
     stdfds_init();
     args.sets = xcalloc((size_t)argc, sizeof *args.sets);
 

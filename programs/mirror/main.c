@@ -6,6 +6,7 @@
  */
 #include <unistd.h>
 
+#include "lib/base/arguments.h"
 #include "mirror.h"
 #include "schemas.h"
 
@@ -288,6 +289,7 @@ int main(int argc, char **argv)
     struct mirror *m = &mirror;
     struct sti_err err;
 
+    argv = arguments_take(argc, argv);
     options_parse(&m->options, argc, argv);
     (void)signal(SIGINT, on_signal);
     (void)signal(SIGTERM, on_signal);

@@ -180,6 +180,19 @@ class Dev(harness.TestCase):
                 dev.terminate()
                 self.finish(dev)
 
+    def test_secrets_are_not_in_the_list_of_processes(self):
+        Path(self.path("password")).write_text("of a file\n")
+        users = ["--user", "admin:HIDDEN", f"--user=a:file:{self.path('password')}", "--user=b:env:http_proxy"]
+        hook = [f"--set=plugins.forwarder_http.{option}" for option in ("url=http://127.0.0.1:1/HIDDEN", "topics=t")]
+        dev, state = self.start("--interactive", *users, *hook)
+
+        for pid in dev.pid, state["nodes"][0]["pid"]:
+            self.assertNotIn(b"HIDDEN", Path(f"/proc/{pid}/cmdline").read_bytes())
+        for user, password in ("admin", "HIDDEN"), ("a", "of a file"):
+            login = {"STREAMIT_USER": user, "STREAMIT_PASSWORD": password, "STREAMIT_PASSWORD_FILE": ""}
+            self.use({"environment": {**state["environment"], **login}}, "login")
+        self.finish(dev)
+
     def test_a_forgotten_user_does_not_open_the_data(self):
         folder = ("--data-dir", self.path("data"), "--interactive")
         self.finish(self.start("--user", "admin:one", *folder)[0])
@@ -325,6 +338,7 @@ class Dev(harness.TestCase):
         for option, status, message in (
             ("--nodes=0", 2, "--nodes: expected"),
             ("--user=alice", 2, "NAME:PASSWORD"),
+            ("--user=alice:env:NOT_SET", 2, "its variable or file is empty"),
             ("--set=node.node_id=2", 2, "node.node_id cannot be set"),
             ("--set=broker.no_such_option=1", 1, "no_such_option"),
             ("--set=plugins.no_such_plugin.x=1", 1, "no_such_plugin.so"),

@@ -225,6 +225,7 @@ class Options(ForwarderCase):
         for options, reason in [
             ({"to": "centre"}, '"centre" is not HOST:PORT'),
             ({"to": "a:1,b:70000"}, '"b:70000" is not HOST:PORT'),
+            ({"to": "user:secret,1@centre:9093"}, "belong in properties"),
             ({"site": "a/b"}, "site: "),
             ({"topics": "sales,sensors"}, "a character that no topic's name has"),
             ({"topics": "s[0-9]{1,2}|sensors/#"}, "a character that no topic's name has"),

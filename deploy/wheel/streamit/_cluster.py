@@ -133,7 +133,10 @@ class Cluster:
         command = [str(CLI), "dev", "--interactive", "--json", "--kafka-port=0", f"--nodes={size}"]
         command += [f"--timeout-ms={round(timeout_s * 1000)}"]
         command += [f"--set={name}={to_argument(value)}" for name, value in (options or {}).items()]
-        command += [f"--user={name}:{password}" for name, password in (users or {}).items()]
+
+        # Other users of the machine can read arguments.
+        passwords = {f"PASSWORD_{i}": password for i, password in enumerate((users or {}).values())}
+        command += [f"--user={name}:env:{variable}" for name, variable in zip(users or {}, passwords)]
 
         self._timeout_s = timeout_s
         self._pid = os.getpid()
@@ -143,7 +146,7 @@ class Cluster:
         atexit.register(self.close)
 
         try:
-            state = self._spawn(command)
+            state = self._spawn(command, passwords)
         except BaseException:
             self.close()
             raise
@@ -225,7 +228,7 @@ class Cluster:
             raise Error(f"streamit {' '.join(arguments)}: {done.stderr.strip() or done.stdout.strip()}")
         return done.stdout
 
-    def _spawn(self, command: list[str]) -> Any:
+    def _spawn(self, command: list[str], variables: Mapping[str, str]) -> Any:
         """Run `streamit dev`, and return its description of the ready nodes."""
         self._errors = self._resources.enter_context(tempfile.TemporaryFile("a+b", buffering=0))
 
@@ -235,7 +238,7 @@ class Cluster:
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=self._errors,
-            env={"TMPDIR": tempfile.gettempdir()},
+            env={"TMPDIR": tempfile.gettempdir(), **variables},
             start_new_session=True,
         )
         assert process.stdin and process.stdout
