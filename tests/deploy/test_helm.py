@@ -1,6 +1,7 @@
 #!/usr/bin/env tests/python
 """The Helm chart: what it renders, and the steps of docs/guides/kubernetes.md against a real control plane."""
 
+import base64
 import concurrent.futures
 import json
 import os
@@ -220,7 +221,6 @@ class Rendered(ChartCase):
             ({"httpForwarder": {**HOOK, "secretKeys": ["secret"]}}, "needs httpForwarder.secretName"),
             ({"httpForwarder": {**HOOK, "secretName": "hook", "secretKeys": ["token"]}}, "secretKeys"),
             ({"httpForwarder": {**HOOK, "secretName": "hook", "secretKeys": ["url"]}}, "also comes from the Secret"),
-            ({"httpForwarder": {**HOOK, "credentials": "shop:password"}}, "would be visible"),
         ]:
             done = self.helm("template", values=values)
             self.assertNotEqual(done.returncode, 0, values)
@@ -293,9 +293,78 @@ class Rendered(ChartCase):
                 file.write(secrets[item["key"]])
 
         config = pod["metadata"]["annotations"]["streamit/config"].replace(mounts[volume["name"]], self.folder)
-        for line in f'url = "{HOOK["url"]}";', "batch_bytes_max = 1048576L;", f'secret = "file:{self.folder}/secret";':
+        config = self.mount_options(objects, config)
+        for line in "batch_bytes_max = 1048576L;", f'secret = "file:{self.folder}/secret";':
             self.assertIn(line, config)
         self.assert_accepted(config)
+
+    def mount_options(self, objects, config):
+        """Write the chart's own Secret into files, and return the configuration that refers to them."""
+        for key, value in objects["Secret", "streamit-options"]["data"].items():
+            with open(self.path(key), "wb") as file:
+                file.write(base64.b64decode(value))
+        return config.replace("/mnt/options", self.folder)
+
+    def test_secret_options_are_only_in_a_secret(self):
+        def render(secret, **others):
+            hook = {"url": f"https://localhost:1/{secret}", "topics": "orders"}
+            sasl = f"security.protocol=SASL_SSL\nsasl.mechanism=PLAIN\nsasl.username=a\nsasl.password={secret}"
+            site = {"to": "localhost:1", "site": "a", "topics": "orders", "properties": sasl}
+            plugins = {
+                "second": {**hook, "file": "forwarder_http.so", "headers": f"A: {secret}\nB: b"},
+                "forwarder_kafka": {**site, "registry": "https://localhost:1", "registry_credentials": f"a:{secret}"},
+            }
+            config = {"node": {"data_dir": self.path("data")}, "plugins": {**plugins, **others}}
+            objects = self.render(httpForwarder={**hook, "credentials": f"shop:{secret}"}, config=config)
+            self.assertNotIn(secret, str(objects))
+            return objects, objects["StatefulSet", "streamit"]["spec"]["template"]
+
+        objects, pod = render("HIDDEN")
+        self.assertIn("streamit-options", [row.get("secret", {}).get("secretName") for row in pod["spec"]["volumes"]])
+        self.assert_accepted(self.mount_options(objects, pod["metadata"]["annotations"]["streamit/config"]))
+        self.assertEqual(harness.read(self.path("second.headers")), b"A: HIDDEN\nB: b")
+
+        self.assertEqual(render("HIDDEN")[1], pod)
+        self.assertNotEqual(render("ROTATED")[1], pod, "a new secret must replace the pods")
+        render("HIDDEN", own={"api_key": "HIDDEN", "database": "postgres://a:HIDDEN@b/c"})
+        self.assertNotIn(("Secret", "streamit-options"), self.render(**SECURE))
+
+    @needs("jq")
+    def test_the_job_removes_only_the_rules_that_it_has_added(self):
+        command = [harness.CLI, "--json", "dev", "--interactive", "--kafka-port=0", "--user=admin:secret"]
+        dev = harness.spawn(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        self.addCleanup(dev.communicate)
+        env = {
+            **os.environ,
+            "NAMESPACE": "shop",
+            "NAME": "streamit",
+            **json.loads(dev.stdout.readline())["environment"],
+        }
+        env["PATH"] = f"{os.path.dirname(harness.CLI)}:{env['PATH']}"
+
+        def upgrade(**users):
+            job = self.render(tls=SECURE["tls"], auth={"secretName": "users", "users": users})[
+                "Job", "streamit-rollout"
+            ]
+            script = job["spec"]["template"]["spec"]["containers"][0]["command"][-1]
+            script = script[script.rindex("#!/bin/bash") :].replace("/tmp/", "./").replace("/mnt/auth/", "./")
+            api = "set -euo pipefail; api() { if (($# == 1)); then cat stored; else cp record.json stored; fi; }\n"
+            subprocess.run(["bash", "-c", api + script], cwd=self.folder, env=env, check=True)
+            listed = json.loads(subprocess.check_output(["streamit", "--json", "acl", "list"], env=env))["acls"]
+            return sorted(" ".join(rule.values()).strip() for rule in listed)
+
+        for name, text in ("stored", "{}"), ("shop", "password of shop"):
+            with open(self.path(name), "w", encoding="ascii") as file:
+                file.write(text)
+
+        kept = {"allow": ["read"], "topics": ["orders*"]}
+        dropped = [{"allow": ["describe"], "cluster": True}, {"deny": ["write"], "transactionalIds": ["a b"]}]
+        self.assertEqual(len(upgrade(shop=[{**kept, "groups": ["g"]}, *dropped])), 4)
+
+        subprocess.run("streamit acl add --principal shop --deny all --topic pay".split(), env=env, check=True)
+        own = "User:shop deny all topic pay"
+        self.assertEqual(upgrade(shop=[kept]), ["User:shop allow read topic orders*", own])
+        self.assertEqual(upgrade(), [own])
 
     def test_the_peer_port_is_closed_to_others(self):
         rules = self.render()["NetworkPolicy", "streamit"]["spec"]["ingress"]
@@ -551,7 +620,9 @@ class Installed(ChartCase):
         self.upgrade(tls={**SECURE["tls"], "mode": "accept"}, auth=SECURE["auth"], config=anonymous)
         self.assertEqual(self.project[PODS[0]].run("streamit", "topic", "list")[0], 0)
 
-        self.upgrade(tls=SECURE["tls"], config={})
+        fewer = {"shop": [{"allow": ["read"], "topics": ["orders*"]}]}
+        self.upgrade(tls=SECURE["tls"], config={}, auth={**SECURE["auth"], "users": fewer})
+        self.assertEqual(len(json.loads(self.streamit("--json", "acl", "list"))["acls"]), 1)
         self.assertIn("TLS", self.project[PODS[0]].run("streamit", "topic", "list")[1])
         self.assertIn("orders", self.streamit("topic", "list"))
 

@@ -20,7 +20,7 @@ clusterDomain: cluster.local
 manualStart: false
 
 # Any option or plugin instance of docs/reference/CONFIGURATION.md. It overrides what the chart sets, except for the
-# node ID and the ports.
+# node ID and the ports. Secret options of plugins, here and in httpForwarder, go into the Secret NAME-options.
 config:
   node: {}
   broker: {}

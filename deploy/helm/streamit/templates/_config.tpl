@@ -113,8 +113,26 @@ plugins:
 {{- end }}
 {{- end }}
 
-{{- define "streamit.config" }}
-{{- $config := mergeOverwrite (include "streamit.options" . | fromYaml) (.Values.config | default dict) }}
+{{/* The final configuration as {"config": ..., "secrets": ...} in JSON. The first becomes an annotation, which
+everybody who can list pods can read. So it has a file in place of each option that is secret, or named like a secret,
+and of each text with USER:PASSWORD@. */}}
+{{- define "streamit.split" }}
+{{- $config := mergeOverwrite (include "streamit.options" . | fromYaml) (.Values.config | default dict | deepCopy) }}
+{{- $names := "^(headers|properties)$|(^|_)(secret|password|passphrase|token|credentials|(api|access|secret)_key)$" }}
+{{- $secrets := dict }}
+{{- range $instance, $options := $config.plugins }}
+{{- $plugin := get ($options | default dict) "file" | default $instance | base | trimSuffix ".so" }}
+{{- range $key, $value := $options }}
+{{- if and (kindIs "string" $value) $value (ne $key "file") (not (regexMatch "^(file|env):" $value)) }}
+{{- $isUrl := and (eq $plugin "forwarder_http") (eq $key "url") }}
+{{- $isNamed := and (regexMatch $names $key) (ne $plugin "objects_s3") }}{{/* its `credentials` is a word */}}
+{{- if or $isUrl $isNamed (regexMatch "^[^ ]*:[^ ]*@" $value) }}
+{{- $_ := set $secrets (printf "%s.%s" $instance $key) $value }}
+{{- $_ := set $options $key (printf "file:/mnt/options/%s.%s" $instance $key) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- if not $config.topics }}{{ $config = omit $config "topics" }}{{ end }}
-{{- include "streamit.libconfig" $config | trim }}
+{{- dict "config" (include "streamit.libconfig" $config | trim) "secrets" $secrets | toJson }}
 {{- end }}

@@ -39,13 +39,6 @@
 {{- fail (printf "httpForwarder.%s also comes from the Secret: remove it, or change httpForwarder.secretKeys" $key) }}
 {{- end }}
 {{- end }}
-
-{{- /* The configuration is an annotation, which everybody who can list pods can read. */}}
-{{- range $key, $value := pick . "credentials" "headers" "secret" }}
-{{- if not (regexMatch "^(file|env):" (toString $value)) }}
-{{- fail (printf "httpForwarder.%s would be visible in each pod: use httpForwarder.secretName and secretKeys" $key) }}
-{{- end }}
-{{- end }}
 {{- end }}
 
 {{- $config := .Values.config | default dict }}

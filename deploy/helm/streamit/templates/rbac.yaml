@@ -30,6 +30,17 @@ rules:
       {{- range until (int .Values.replicas) }}
       - {{ $name }}-{{ . }}
       {{- end }}
+  {{- if .Values.auth.secretName }}
+  - { apiGroups: [ "" ], resources: [ configmaps ], verbs: [ get, patch ], resourceNames: [ {{ $name }}-rules ] }
+---
+# The Job of rollout.yaml lists the ACL rules that it has added here. An upgrade leaves that list alone.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}-rules
+  namespace: {{ quote $.Release.Namespace }}
+  labels: {{- include "streamit.labels" $ | nindent 4 }}
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

@@ -33,10 +33,13 @@ spec:
             - bash
             - -c
             - | {{- print (.Files.Get "files/api.sh") (.Files.Get "files/rollout.sh") | trim | nindent 14 }}
+              {{- if .Values.auth.secretName }}
+              {{- .Files.Get "files/rules.sh" | trim | nindent 14 }}
+              {{- end }}
               {{- range $user, $rules := $users }}
               streamit user create {{ $user }} --replace --new-password-file /mnt/auth/{{ $user }}
               {{- range $rules }}
-              streamit acl add --principal User:{{ $user }}
+              add_rules --principal User:{{ $user }}
                 {{- with .allow }} --allow {{ join "," . }}{{ end }}
                 {{- with .deny }} --deny {{ join "," . }}{{ end }}
                 {{- range .topics }} --topic {{ squote . }}{{ end }}
@@ -45,12 +48,15 @@ spec:
                 {{- if .cluster }} --cluster{{ end }}
               {{- end }}
               {{- end }}
+              {{- if .Values.auth.secretName }}
+              remove_other_rules
+              {{- end }}
           env:
             - { name: NAME, value: {{ quote $name }} }
             {{- include "streamit.domainEnv" . | nindent 12 }}
             - name: SELECTOR
               value: {{ include "streamit.nodeLabels" . | replace ": " "=" | replace "\"" "" | replace "\n" "," }}
-            {{- if $users }}
+            {{- if .Values.auth.secretName }}
             - { name: STREAMIT_SERVER, value: "{{ $name }}-0.$(DOMAIN):8080" }
             - { name: STREAMIT_TLS_CA, value: /mnt/tls/ca.crt }
             - { name: STREAMIT_USER, value: {{ .Values.auth.superuser | quote }} }
@@ -61,15 +67,15 @@ spec:
             limits: { cpu: 500m, memory: 256Mi }
           volumeMounts:
             - { name: api, mountPath: /mnt/api }
-            - { name: tmp, mountPath: /tmp } # for large here-strings of bash
-            {{- if $users }}
+            - { name: tmp, mountPath: /tmp } # for rules.sh, and large here-strings of bash
+            {{- if .Values.auth.secretName }}
             - { name: tls, mountPath: /mnt/tls }
             - { name: auth, mountPath: /mnt/auth }
             {{- end }}
       volumes:
         {{- include "streamit.apiVolume" . | nindent 8 }}
         - { name: tmp, emptyDir: {} }
-        {{- if $users }}
+        {{- if .Values.auth.secretName }}
         - name: tls
           secret: { secretName: {{ quote .Values.tls.secretName }}, items: [ { key: ca.crt, path: ca.crt } ] }
         - { name: auth, secret: { secretName: {{ quote .Values.auth.secretName }}, defaultMode: 0440 } }

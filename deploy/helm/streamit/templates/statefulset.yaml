@@ -2,6 +2,7 @@
 {{- $scheme := empty (include "streamit.https" .) | ternary "HTTP" "HTTPS" }}
 {{- $s3Secret := and .Values.tieredStorage.enabled .Values.tieredStorage.secretName }}
 {{- $forwarderSecrets := include "streamit.forwarderSecrets" . | fromYaml }}
+{{- $split := include "streamit.split" . | fromJson }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -29,7 +30,11 @@ spec:
       annotations:
         {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
         # Unlike a ConfigMap, this reaches a pod only when the rollout replaces it.
-        streamit/config: | {{- include "streamit.config" . | nindent 10 }}
+        streamit/config: | {{- $split.config | nindent 10 }}
+        {{- with $split.secrets }}
+        # A new secret replaces the pods too. This hash is scrypt, which makes guessing slow.
+        streamit/secrets: {{ derivePassword 1 "maximum" (toJson .) $.Release.Namespace $name | quote }}
+        {{- end }}
     spec:
       {{- include "streamit.pod" . | nindent 6 }}
       serviceAccountName: {{ $name }}
@@ -144,6 +149,9 @@ spec:
             {{- if $forwarderSecrets }}
             - { name: forwarder, mountPath: /mnt/forwarder }
             {{- end }}
+            {{- if $split.secrets }}
+            - { name: secret-options, mountPath: /mnt/options }
+            {{- end }}
             {{- with .Values.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
         - name: config
@@ -179,6 +187,9 @@ spec:
               {{- range $key, $_ := $forwarderSecrets }}
               - { key: {{ $key }}, path: {{ $key }} }
               {{- end }}
+        {{- end }}
+        {{- if $split.secrets }}
+        - { name: secret-options, secret: { secretName: {{ $name }}-options, defaultMode: 0440 } }
         {{- end }}
         {{- with .Values.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
   # Volumes outlive their pods. With `whenScaled: Delete`, scaling to 0 would delete all records.
