@@ -26,6 +26,7 @@
 #include "broker/gateway/group_call.h"
 #include "broker/groups/settings.h"
 #include "broker/locate.h"
+#include "broker/losses/losses.h"
 #include "broker/options.h"
 #include "broker/queues/queues.h"
 #include "broker/recovery/recovery.h"
@@ -244,6 +245,10 @@ static const struct broker_module modules[] = {
     {STATE(queues), .init = broker_queues_init, .start = broker_queues_start,
      .drain = broker_queues_drain, .stop = broker_queues_stop, .wait = broker_queues_stopped,
      .fini = broker_queues_fini},
+    {STATE(losses), .init = broker_losses_init, .wait = broker_losses_stopped,
+     .fini = broker_losses_fini,
+     .peer_methods = {{BROKER_LOG_LOSSES, broker_losses_serve},
+                      {BROKER_READER_LOSSES, broker_losses_serve}}},
 };
 
 enum { MODULES = sizeof modules / sizeof modules[0] };
@@ -684,6 +689,7 @@ static const struct sti_broker vtable = {
     .usage_close = broker_client_usage_close,
     .usage_refused = broker_client_usage_refused,
     .list_clients = broker_list_clients,
+    .preview = broker_preview,
 };
 
 static struct fair_queue *large_queue(void *self)

@@ -31,7 +31,7 @@ streamit_protobuf_c(streamit_proto_grpc grpc/health/v1/health.proto grpc/reflect
 
 # Commands and snapshots of the cluster state machine, calls between brokers, and manifests; the broker's alone.
 streamit_protobuf_c(streamit_proto_internal streamit/internal/cluster.proto streamit/internal/control.proto
-  streamit/internal/remote.proto streamit/internal/arrivals.proto)
+  streamit/internal/remote.proto streamit/internal/arrivals.proto streamit/internal/losses.proto)
 
 # Calls that a gRPC listener forwards to another node.
 streamit_protobuf_c(streamit_proto_forward streamit/peer/forward.proto)

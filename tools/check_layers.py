@@ -90,6 +90,7 @@ FOLDER_ORDER = {
         "groups",
         "gateway",
         "queues",
+        "losses",
     ],
     "lib": [
         "base",

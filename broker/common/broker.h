@@ -74,6 +74,7 @@ struct broker {
     struct broker_gateway *gateway;
     struct broker_queues *queues;
     struct broker_fair_queues fair_queues;
+    struct broker_losses *losses;
 };
 
 /* Size the queues by the cores. At their end, no task may wait or run. */

@@ -57,6 +57,49 @@ static struct catalog_topic draft_of(const struct catalog_topic *topic)
     return draft;
 }
 
+void broker_alter_visit(const struct broker *broker, const struct catalog_image *image,
+                        const struct sti_topic_change *call,
+                        void (*visit)(void *arg, const struct catalog_topic *topic,
+                                      const struct topic_config *before,
+                                      const struct topic_config *after),
+                        void *arg)
+{
+    struct catalog_setting changes[TOPIC_SETTINGS_MAX];
+    char numbers[TOPIC_SETTINGS_MAX][UNITS_TEXT_MAX];
+    uint32_t count = MIN(call->config_count, (uint32_t)TOPIC_SETTINGS_MAX);
+    for (uint32_t i = 0; i < count; i++) {
+        const struct sti_config_entry *entry = call->config[i];
+        changes[i] = (struct catalog_setting){
+            entry->key, topic_config_stored(entry->key, entry->value, numbers[i])};
+    }
+
+    bool of_defaults = (call->flags & STI_TOPIC_DEFAULTS) != 0;
+    const struct catalog_topic *target =
+        of_defaults ? image->defaults : catalog_find(image, call->name);
+    struct catalog_topic changed = {.name = ""};
+    struct catalog_setting *merged = settings_merge(target, changes, count, &changed.setting_count);
+    changed.settings = merged;
+
+    struct catalog_cursor at = {0};
+    const struct catalog_topic *topic = of_defaults ? catalog_next(image, &at) : target;
+    while (topic != NULL) {
+        struct catalog_topic draft = draft_of(topic);
+        if (of_defaults) {
+            draft.defaults = &changed;
+        } else {
+            draft.settings = merged;
+            draft.setting_count = changed.setting_count;
+        }
+
+        struct topic_config before, after;
+        topic_config_of(broker->defaults, topic, &before);
+        topic_config_of(broker->defaults, &draft, &after);
+        visit(arg, topic, &before, &after);
+        topic = of_defaults ? catalog_next(image, &at) : NULL;
+    }
+    free(merged);
+}
+
 /* Check that a topic may move to the storage instance `to`, which exists. @locks admin_mu held */
 static int move_check(struct broker *broker, const struct sti_topic_change *call, const char *to,
                       struct sti_err *err)

@@ -177,6 +177,14 @@ void broker_owner_of(struct broker *broker, const struct sti_request *request,
 /* Write a new random topic ID. */
 void broker_topic_id_new(const struct broker *broker, uint8_t id[16]);
 
+/* Visit each topic that a checked alteration applies to, with its values before and after it. */
+void broker_alter_visit(const struct broker *broker, const struct catalog_image *image,
+                        const struct sti_topic_change *call,
+                        void (*visit)(void *arg, const struct catalog_topic *topic,
+                                      const struct topic_config *before,
+                                      const struct topic_config *after),
+                        void *arg);
+
 /* The creation of a topic from remote logs. */
 struct broker_restoration {
     struct sti_topic_change call; /* name, counts, settings, STI_TOPIC_VALIDATE_ONLY and `done` */

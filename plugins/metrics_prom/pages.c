@@ -190,7 +190,6 @@ FILE_OF(users_js, js, "users.js")
 FILE_OF(session_js, js, "session.js")
 FILE_OF(actions_js, js, "actions.js")
 FILE_OF(cleanup_js, js, "cleanup.js")
-FILE_OF(losses_js, js, "losses.js")
 FILE_OF(settings_js, js, "settings.js")
 FILE_OF(cluster_js, js, "cluster.js")
 FILE_OF(lists_js, js, "lists.js")
@@ -207,31 +206,18 @@ static const struct route {
     const char *path;
     void (*make)(struct prom_page *page, FILE *out, const struct sti_host *host);
     bool console;
-} routes[] = {{"/metrics", page_metrics, false},
-              {"/live", page_live, false},
-              {"/ready", page_ready, false},
-              {"/in-sync", page_in_sync, false},
-              {"/version", page_version, false},
-              {"/", page_html, true},
-              {"/console", page_html, true},
-              {"/console.css", page_css, true},
-              {"/console.js", page_js, true},
-              {"/session.js", page_session_js, true},
-              {"/users.js", page_users_js, true},
-              {"/cluster.js", page_cluster_js, true},
-              {"/cleanup.js", page_cleanup_js, true},
-              {"/losses.js", page_losses_js, true},
-              {"/settings.js", page_settings_js, true},
-              {"/lists.js", page_lists_js, true},
-              {"/columns.js", page_columns_js, true},
-              {"/decoded.js", page_decoded_js, true},
-              {"/record.js", page_record_js, true},
-              {"/records.js", page_records_js, true},
-              {"/pages.js", page_pages_js, true},
-              {"/actions.js", page_actions_js, true},
-              {"/schemas.js", page_schemas_js, true},
-              {"/fitting.js", page_fitting_js, true},
-              {"/formats.js", page_formats_js, true}};
+} routes[] = {{"/metrics", page_metrics, false},      {"/live", page_live, false},
+              {"/ready", page_ready, false},          {"/in-sync", page_in_sync, false},
+              {"/version", page_version, false},      {"/", page_html, true},
+              {"/console", page_html, true},          {"/console.css", page_css, true},
+              {"/console.js", page_js, true},         {"/session.js", page_session_js, true},
+              {"/users.js", page_users_js, true},     {"/cluster.js", page_cluster_js, true},
+              {"/cleanup.js", page_cleanup_js, true}, {"/settings.js", page_settings_js, true},
+              {"/lists.js", page_lists_js, true},     {"/columns.js", page_columns_js, true},
+              {"/decoded.js", page_decoded_js, true}, {"/record.js", page_record_js, true},
+              {"/records.js", page_records_js, true}, {"/pages.js", page_pages_js, true},
+              {"/actions.js", page_actions_js, true}, {"/schemas.js", page_schemas_js, true},
+              {"/fitting.js", page_fitting_js, true}, {"/formats.js", page_formats_js, true}};
 
 static const char hint[] = "Pages: /, /metrics, /live, /ready, /in-sync and /version.\n";
 

@@ -22,6 +22,7 @@
 #include "headers.h"
 #include "ledger.h"
 #include "names.h"
+#include "streamit/broker_backlog.h"
 #include "streamit/engine.h"
 #include "tree.h"
 
@@ -408,5 +409,11 @@ void mqtt_report_lost(struct hub *hub, const struct subscriber *subscriber, cons
 /* Set the conditions that `streamit doctor` and the console show.
  * @return true if one of them can end while the hub has nothing else to do */
 bool mqtt_report_tick(struct hub *hub);
+
+/* ---- backlog.c */
+
+/* Implements sti_backlog.positions. It takes the lock itself. */
+int mqtt_backlog_visit(struct hub *hub,
+                       void (*visit)(void *arg, const struct sti_backlog_position *at), void *arg);
 
 #endif /* STREAMIT_MQTT_HUB_H */

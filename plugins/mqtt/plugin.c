@@ -23,6 +23,7 @@ static int create(const struct sti_host *host, const void *options, void **self,
     mqtt->conf = conf;
     mqtt->mapping = mapping;
     pthread_mutex_init(&mqtt->clients_mu, NULL);
+    pthread_mutex_init(&mqtt->backlog_mu, NULL);
 
     *self = mqtt;
     return STI_OK;
@@ -39,6 +40,10 @@ static uint64_t limit_of(const struct sti_host *host, int64_t option, uint64_t p
 static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     struct mqtt *mqtt = self;
+
+    pthread_mutex_lock(&mqtt->backlog_mu);
+    mqtt->is_stopping = true;
+    pthread_mutex_unlock(&mqtt->backlog_mu);
 
     int rc = mqtt->hub != NULL ? mqtt_hub_free(mqtt->hub, deadline_ms, err) : STI_OK;
     if (rc != STI_OK) {
@@ -93,6 +98,7 @@ static void destroy(void *self)
     struct mqtt *mqtt = self;
 
     pthread_mutex_destroy(&mqtt->clients_mu);
+    pthread_mutex_destroy(&mqtt->backlog_mu);
     free(mqtt);
 }
 
@@ -134,7 +140,24 @@ static const struct sti_option *const options[] = {
                    "How long the session of an offline client lasts, before MQTT 5."),
     NULL};
 
-static const struct sti_iface *const provides[] = {&mqtt_protocol.iface, NULL};
+static int positions(void *self, void (*visit)(void *arg, const struct sti_backlog_position *at),
+                     void *arg)
+{
+    struct mqtt *mqtt = self;
+
+    pthread_mutex_lock(&mqtt->backlog_mu);
+    int rc = mqtt->is_stopping ? STI_E_UNAVAILABLE : mqtt_backlog_visit(mqtt->hub, visit, arg);
+    pthread_mutex_unlock(&mqtt->backlog_mu);
+    return rc;
+}
+
+static const struct sti_backlog backlog = {.iface = {.struct_size = sizeof backlog,
+                                                     .major = STI_BACKLOG_MAJOR,
+                                                     .minor = STI_BACKLOG_MINOR,
+                                                     .id = STI_BACKLOG_ID},
+                                           .positions = positions};
+
+static const struct sti_iface *const provides[] = {&mqtt_protocol.iface, &backlog.iface, NULL};
 
 static const struct sti_requirement need_gateway = {.struct_size = sizeof need_gateway,
                                                     .major = STI_GATEWAY_MAJOR,

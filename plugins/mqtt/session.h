@@ -35,6 +35,8 @@ struct mqtt {
     atomic_size_t write_bytes; /* of all sessions */
     pthread_mutex_t clients_mu;
     struct index clients; /* of struct client; those with one key in the order of their logins */
+    pthread_mutex_t backlog_mu; /* the broker may ask for the backlog while the node stops */
+    bool is_stopping;           /* @locks backlog_mu */
 };
 
 /* A message from a client. */

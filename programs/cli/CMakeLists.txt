@@ -6,7 +6,7 @@ target_include_directories(cli_input PUBLIC "${PROJECT_SOURCE_DIR}/client/includ
 # The `streamit` command.
 add_executable(streamit main.c args.c bundle.c call.c profile.c credentials.c help.c out.c table.c progress.c histogram.c load_generator.c format.c decoder.c cmd_topics.c cmd_cluster.c moves.c cmd_groups.c cmd_failed.c cmd_recover.c cmd_produce.c cmd_quota.c
   cmd_access.c cmd_clients.c consume_common.c cmd_consume.c exec.c filter.c cmd_lists.c cmd_copy.c cmd_transactions.c cmd_reload.c cmd_remote.c cmd_bench.c bench_run.c cmd_watch.c cmd_doctor.c losses.c parallel.c advice.c settings.c lag.c probe.c cmd_plugin.c cmd_dump.c dump_out.c dump_log.c dump_index.c dump_partition.c dump_command.c
-  cmd_schemas.c discovery.c cmd_delete.c names.c selection.c group_shift.c alter_check.c ask.c cmd_dev.c dev_nodes.c dev_ports.c dev_setup.c)
+  cmd_schemas.c discovery.c cmd_delete.c names.c selection.c group_shift.c preview.c ask.c cmd_dev.c dev_nodes.c dev_ports.c dev_setup.c)
 target_sources(streamit PRIVATE consume_group.c consume_partitions.c consume_readers.c consume_records.c csv_output.c pipe.c recent_schema.c tail.c)
 target_compile_definitions(streamit PRIVATE STREAMIT_VERSION="${PROJECT_VERSION}" STREAMIT_LIBDIR="${CMAKE_INSTALL_LIBDIR}"
   STREAMIT_TEMPLATES="${CMAKE_INSTALL_DATADIR}/streamit/template")

@@ -2,9 +2,10 @@
  *
  *     names and patterns -> targets -> confirmation -> one call for each target
  *
- * A name is deleted without a question. A pattern can match more than the user has in mind, so it
- * needs --yes or an answer on the terminal. Only the names that were shown are then deleted,
- * and no match that appears later. A target that is refused does not stop the others.
+ * A name needs no confirmation, but a person is asked if unfinished work goes with it. A pattern can
+ * match more than the user has in mind, so it needs --yes or an answer on the terminal. Only the
+ * names that were shown are then deleted, unless they would lose more by then. A target that is
+ * refused does not stop the others.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -13,6 +14,7 @@
 #include "cli.h"
 #include "lib/base/xalloc.h"
 #include "names.h"
+#include "preview.h"
 
 enum { OPT_NAME = CLI_OPT_OWN, OPT_ONLY_TOPIC, OPT_DRY_RUN, OPT_YES };
 enum { PHRASE_SIZE = 1024 };
@@ -24,6 +26,7 @@ struct deletion_kind {
     const char *noun, *plural;
     int missing;            /* the error for a name that does not exist */
     const char *unselected; /* what no pattern selects */
+    Streamit__V1__ChangeKind change;
 
     /* True if a word is clearly a mistake. */
     bool (*is_invalid)(const struct deletion *d, const char *word);
@@ -36,6 +39,7 @@ struct deletion_kind {
 struct target {
     const char *name; /* borrowed from the arguments, or from `existing` */
     bool is_matched;  /* only a pattern has selected it */
+    json_t *preview;  /* what it loses, as it was shown; or NULL */
 };
 
 struct deletion {
@@ -155,13 +159,32 @@ static const char *phrase_of(const struct deletion *d, const char *name, char ph
     return phrase;
 }
 
-static void print_preview(const struct deletion *d, FILE *out, const char *name)
+static cli_change change_of(const struct deletion *d, const char *name)
 {
-    const char *remark = json_string_value(json_object_get(d->existing, name));
+    if (d->kind->change == STREAMIT__V1__CHANGE_KIND__CHANGE_KIND_DELETE_TOPIC) {
+        return cli_change_of(d->kind->change, name, NULL, NULL);
+    }
+    return cli_change_of(d->kind->change, d->topic, name, NULL);
+}
+
+/* Fill target->preview. An older node has none. @return STI_OK, or why the deletion would fail */
+static int preview_load(const struct deletion *d, struct target *target, struct sti_err *err)
+{
+    const cli_change change = change_of(d, target->name);
+
+    int rc = cli_preview(d->cli, &change, &target->preview, err);
+    return rc == STI_E_UNSUPPORTED ? STI_OK : rc;
+}
+
+static void print_preview(const struct deletion *d, FILE *out, const struct target *target)
+{
+    const char *remark = json_string_value(json_object_get(d->existing, target->name));
     char phrase[PHRASE_SIZE];
 
-    cli_line(out, "would delete %s%s", phrase_of(d, name, phrase),
+    cli_line(out, "would delete %s%s", phrase_of(d, target->name, phrase),
              remark != NULL ? remark : " (not found)");
+    (void)fflush(out);
+    cli_preview_print(stderr, target->preview);
 }
 
 /* Show the targets on standard error, and ask if there is a terminal.
@@ -172,7 +195,10 @@ static int confirm(const struct deletion *d, struct sti_err *err)
 
     (void)fflush(stdout);
     for (size_t i = 0; i < d->target_count; i++) {
-        print_preview(d, stderr, d->targets[i].name);
+        if (cli_can_ask()) {
+            (void)preview_load(d, &d->targets[i], err); /* its deletion gives the error */
+        }
+        print_preview(d, stderr, &d->targets[i]);
     }
 
     if (!cli_can_ask()) {
@@ -190,20 +216,45 @@ static int confirm(const struct deletion *d, struct sti_err *err)
 
 /* ---- deleting ---- */
 
+/* Ask a person about a loss that was not shown yet. @return STI_OK: delete the target */
+static int target_confirm(const struct deletion *d, struct target *target, struct sti_err *err)
+{
+    const cli_change change = change_of(d, target->name);
+    char phrase[PHRASE_SIZE], question[PHRASE_SIZE + 16];
+    snprintf(question, sizeof question, "Delete %s?", phrase_of(d, target->name, phrase));
+
+    if (target->preview == NULL) {
+        return cli_preview_guard(d->cli, &change, question, NULL, err);
+    }
+
+    bool has_grown;
+    int rc = cli_preview_recheck(d->cli, &change, &target->preview, &has_grown, err);
+    if (!has_grown) {
+        return rc;
+    }
+
+    cli_line(stderr, "The loss has changed since the question.");
+    return cli_preview_ask(d->cli, &change, &target->preview, question, err);
+}
+
 /* Delete a target, or in a dry run check that it exists. Prints everything but JSON.
  * @return STI_OK, also if it was skipped; or its error */
-static int target_delete(struct deletion *d, const struct target *target)
+static int target_delete(struct deletion *d, struct target *target)
 {
     struct sti_err err;
     int rc = STI_OK;
     if (!d->dry_run) {
-        rc = d->kind->erase(d, target->name, &err);
+        rc = d->yes ? STI_OK : target_confirm(d, target, &err);
+        rc = rc == STI_OK ? d->kind->erase(d, target->name, &err) : rc;
     } else if (json_object_get(d->existing, target->name) == NULL) {
         rc = sti_err_set(&err, d->kind->missing, "%s %.200s does not exist", d->kind->noun,
                          target->name);
+    } else {
+        rc = preview_load(d, target, &err);
     }
 
-    json_t *result = json_pack("{s:o}", "name", cli_json_name(target->name));
+    json_t *result = json_pack("{s:o,s:O*}", "name", cli_json_name(target->name), "losses",
+                               d->dry_run ? cli_preview_losses(target->preview) : NULL);
     json_array_append_new(d->results, result);
 
     /* A match may have been deleted meanwhile, or have no offsets in the topic. */
@@ -229,7 +280,7 @@ static int target_delete(struct deletion *d, const struct target *target)
     if (d->cli->json && d->topic != NULL) {
         json_object_set_new(result, "topic", cli_json_name(d->topic));
     } else if (!d->cli->json && d->dry_run) {
-        print_preview(d, stdout, target->name);
+        print_preview(d, stdout, target);
     } else if (!d->cli->json) {
         cli_line(stdout, "deleted %s", phrase_of(d, target->name, phrase));
     }
@@ -362,6 +413,9 @@ static int run(struct cli *cli, int argc, char **argv, const struct deletion_kin
     json_decref(d.unmatched);
     json_decref(d.results);
     json_decref(d.existing);
+    for (size_t i = 0; i < d.target_count; i++) {
+        json_decref(d.targets[i].preview);
+    }
     free(d.targets);
     free(d.words);
     return status;
@@ -406,14 +460,16 @@ static int topic_erase(const struct deletion *d, const char *name, struct sti_er
 
 static int run_topics(struct cli *cli, int argc, char **argv)
 {
-    static const struct deletion_kind topics = {.noun = "topic",
-                                                .plural = "topics",
-                                                .missing = STI_E_UNKNOWN_TOPIC,
-                                                .unselected = "internal topics",
-                                                .is_invalid = topic_is_invalid,
-                                                .list = topics_list,
-                                                .selects = cli_pattern_selects_topic,
-                                                .erase = topic_erase};
+    static const struct deletion_kind topics = {
+        .noun = "topic",
+        .plural = "topics",
+        .missing = STI_E_UNKNOWN_TOPIC,
+        .unselected = "internal topics",
+        .change = STREAMIT__V1__CHANGE_KIND__CHANGE_KIND_DELETE_TOPIC,
+        .is_invalid = topic_is_invalid,
+        .list = topics_list,
+        .selects = cli_pattern_selects_topic,
+        .erase = topic_erase};
     return run(cli, argc, argv, &topics);
 }
 
@@ -467,21 +523,23 @@ static int group_erase(const struct deletion *d, const char *name, struct sti_er
 
 static int run_groups(struct cli *cli, int argc, char **argv)
 {
-    static const struct deletion_kind groups = {.noun = "group",
-                                                .plural = "groups",
-                                                .missing = STI_E_NOT_FOUND,
-                                                .unselected = "the groups of plugins",
-                                                .is_invalid = group_is_invalid,
-                                                .list = groups_list,
-                                                .selects = cli_pattern_selects_group,
-                                                .erase = group_erase};
+    static const struct deletion_kind groups = {
+        .noun = "group",
+        .plural = "groups",
+        .missing = STI_E_NOT_FOUND,
+        .unselected = "the groups of plugins",
+        .change = STREAMIT__V1__CHANGE_KIND__CHANGE_KIND_DELETE_GROUP,
+        .is_invalid = group_is_invalid,
+        .list = groups_list,
+        .selects = cli_pattern_selects_group,
+        .erase = group_erase};
     return run(cli, argc, argv, &groups);
 }
 
 /* ---- the commands ---- */
 
-#define DRY_RUN_HELP "delete nothing; print what would be deleted"
-#define YES_HELP     "delete what a pattern matches without a question"
+#define DRY_RUN_HELP "delete nothing; print what would be deleted and lost"
+#define YES_HELP     "do not ask about the matches of a pattern, or about unfinished work"
 #define PATTERN_HELP                                                                               \
     "A pattern has * and ?, as in the shell; put it in quotes. The command prints its matches "    \
     "and asks before it deletes. Without a terminal, it needs --yes. A pattern that matches "      \

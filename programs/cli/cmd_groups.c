@@ -6,6 +6,7 @@
 #include "cli.h"
 #include "group_shift.h"
 #include "lib/base/xalloc.h"
+#include "preview.h"
 #include "streamit/lag.h"
 #include "streamit/queues.h"
 
@@ -18,6 +19,7 @@ enum {
     OPT_SKIP,
     OPT_EXPECT,
     OPT_DRY_RUN,
+    OPT_YES,
     OPT_ONLY_TOPIC,
     OPT_CONFIG
 };
@@ -393,7 +395,7 @@ struct reset {
     const char *group;
     const char *to_group;   /* NULL: use the position in `to` */
     struct sti_assigned to; /* without a topic: all topics */
-    bool dry_run;
+    bool dry_run, yes;
     bool is_relative; /* --shift-by or --skip: only `shift` is used */
     struct cli_shift shift;
 
@@ -550,9 +552,14 @@ static int reset(struct reset *r, struct sti_err *err)
         rc = reset_check(r, &r->steps[i], err);
     }
 
-    json_t *rows = json_array();
+    json_t *rows = json_array(), *losses = r->dry_run ? json_array() : NULL;
     for (size_t i = 0; rc == STI_OK && i < r->step_count; i++) {
-        rc = reset_step(r, &r->steps[i], rows, err);
+        if (r->dry_run || !r->yes) {
+            rc = cli_preview_reset(r->cli, r->group, &r->steps[i], losses, err);
+        }
+        if (rc == STI_OK) {
+            rc = reset_step(r, &r->steps[i], rows, err);
+        }
     }
 
     /* What was done before a failure is still reported. */
@@ -562,10 +569,11 @@ static int reset(struct reset *r, struct sti_err *err)
                  r->dry_run ? "it would be created" : "it was created");
     }
     if (began && r->cli->json) {
-        cli_print_json(json_pack("{s:s,s:b,s:O}", "group", r->group, "dry_run", (int)r->dry_run,
-                                 "partitions", rows));
+        cli_print_json(json_pack("{s:s,s:b,s:O,s:O*}", "group", r->group, "dry_run",
+                                 (int)r->dry_run, "partitions", rows, "losses", losses));
     }
 
+    json_decref(losses);
     json_decref(rows);
     return rc;
 }
@@ -587,6 +595,8 @@ static int reset_parse(struct cli *cli, int argc, char **argv, struct reset *r)
             r->to_group = optarg;
         } else if (option == OPT_DRY_RUN) {
             r->dry_run = true;
+        } else if (option == OPT_YES) {
+            r->yes = true;
         } else if (option == OPT_SKIP) {
             r->shift.skips = true;
         } else if (option == OPT_EXPECT) {
@@ -655,6 +665,7 @@ static int run_reset(struct cli *cli, int argc, char **argv)
         r.shift.topic = r.to.topic;
         r.shift.partition = r.to.partition;
         r.shift.dry_run = r.dry_run;
+        r.shift.yes = r.yes;
         return cli_group_shift(cli, &r.shift);
     }
 
@@ -726,7 +737,8 @@ static const struct cli_option reset_offsets_options[] = {
      "goes back"},
     {"skip", NULL, OPT_SKIP,
      "instead of --to: skip the next committed record of one partition, and print it"},
-    {"dry-run", NULL, OPT_DRY_RUN, "change nothing; print the offsets"},
+    {"dry-run", NULL, OPT_DRY_RUN, "change nothing; print the offsets, and what would be lost"},
+    {"yes", NULL, OPT_YES, "do not ask on a terminal before failed jobs are forgotten"},
     {"expect", "ID", OPT_EXPECT,
      "with --shift-by or --skip: change nothing unless the old and new offsets are those of the "
      "dry run that printed ID"},

@@ -1,10 +1,14 @@
 /* cmd_topics.c -- creates, alters and describes topics, and deletes their records. */
+#include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 
-#include "alter_check.h"
+#include "ask.h"
 #include "cli.h"
+#include "lib/base/retention_unit.h"
+#include "lib/base/units.h"
+#include "preview.h"
 #include "streamit/broker.h"
 #include "streamit/move.h"
 
@@ -15,13 +19,14 @@ enum {
     OPT_DEFAULTS,
     OPT_ALLOW_DATA_LOSS,
     OPT_YES,
+    OPT_DRY_RUN,
     OPT_PARTITION,
     OPT_BEFORE
 };
 
 struct topic_args {
     const char *name; /* NULL: the defaults of all topics */
-    bool defaults, yes;
+    bool defaults, yes, dry_run;
     uint32_t flags; /* STI_ALTER_* */
     int64_t partitions, replication;
     int64_t partition; /* -1: all */
@@ -41,6 +46,9 @@ static bool take_option(struct cli *cli, struct topic_args *args, int option, bo
         return true;
     case OPT_YES:
         args->yes = true;
+        return true;
+    case OPT_DRY_RUN:
+        args->dry_run = true;
         return true;
     case OPT_PARTITIONS:
         return cli_number(cli, "partitions", optarg, 1, 1000000, &args->partitions);
@@ -93,6 +101,33 @@ bool cli_should_repeat(const struct cli *cli, int rc, uint64_t began_us)
     return rc == STI_E_TIMED_OUT && (cli->if_exists || cli->if_not_exists) && has_time;
 }
 
+/* Return the value of a setting if it is given as a number without a unit; otherwise NULL. */
+static const char *bare_number(const struct cli_settings *settings, const char *key)
+{
+    for (size_t i = 0; i < settings->count; i++) {
+        const char *value = settings->rows[i].value;
+        if (strcmp(settings->rows[i].key, key) == 0 && value != NULL &&
+            value[strspn(value, "0123456789+-. \t")] == '\0') {
+            return value;
+        }
+    }
+    return NULL;
+}
+
+/* Warn of a retention that was probably meant in a larger unit. */
+static void warn_of_retention(const struct cli_settings *settings)
+{
+    for (size_t i = 0; i < settings->count; i++) {
+        const struct sti_admin_setting *given = &settings->rows[i];
+        struct sti_err err;
+
+        if (given->value != NULL &&
+            retention_unit_check(given->key, given->value, &err) != STI_OK) {
+            cli_line(stderr, "warning: %s: %s", given->key, err.msg);
+        }
+    }
+}
+
 /* Warn of the settings that were just set, but have no effect or an unlikely one. The change has
  * succeeded, so a failed lookup is no error. */
 static void warn_of_settings(const struct cli *cli, const struct topic_args *args)
@@ -103,7 +138,7 @@ static void warn_of_settings(const struct cli *cli, const struct topic_args *arg
     struct cli impatient = *cli;
     impatient.timeout_ms = MIN(cli->timeout_ms, LOOKUP_WAIT_MS);
 
-    cli_retention_warn(given);
+    warn_of_retention(given);
     if (given->count == 0 || cli_client_new(&impatient, &impatient.client) != CLI_OK) {
         return;
     }
@@ -120,6 +155,85 @@ static void warn_of_settings(const struct cli *cli, const struct topic_args *arg
 
     sti_admin_description_free(d);
     sti_client_free(impatient.client);
+}
+
+/* @return NULL if a description does not have the setting */
+static const char *value_of(const struct sti_admin_description *d, const char *key)
+{
+    for (size_t i = 0; i < d->config_count; i++) {
+        if (strcmp(d->config[i].key, key) == 0) {
+            return d->config[i].value;
+        }
+    }
+    return NULL;
+}
+
+/* Write a list of cleanup policies in one order. */
+static const char *in_order(const char *value)
+{
+    return strcmp(value, "delete,compact") == 0 ? "compact,delete" : value;
+}
+
+/* True if a value from the command line means the same as one that the broker describes. */
+static bool is_same_value(const char *given, const char *present)
+{
+    static const char *const units[] = {"ms", "bytes"};
+    char *given_end, *present_end;
+    int64_t a, b;
+
+    for (size_t i = 0; i < sizeof units / sizeof units[0]; i++) {
+        if (units_parse(units[i], given, &a) && units_parse(units[i], present, &b)) {
+            return a == b;
+        }
+    }
+
+    double difference = strtod(given, &given_end) - strtod(present, &present_end);
+    bool are_ratios = given_end > given && *given_end == '\0' && *present_end == '\0';
+    return are_ratios ? MAX(difference, -difference) < 1e-6
+                      : strcmp(in_order(given), in_order(present)) == 0;
+}
+
+static void warn_of_count(const char *topic, const char *what, int64_t present, int64_t given)
+{
+    if (given != 0 && given != present) {
+        cli_line(stderr, "warning: topic %s exists with %s %" PRId64 ", not %" PRId64, topic, what,
+                 present, given);
+    }
+}
+
+/* Say where a topic that exists differs from the one that was asked for. */
+static void warn_of_differences(const struct cli *cli, const struct topic_args *args)
+{
+    const struct cli_settings *given = &args->settings;
+    struct sti_admin_description *d = NULL;
+    struct sti_err err;
+
+    if (given->count == 0 && args->partitions == 0 && args->replication == 0) {
+        return;
+    }
+    if (sti_admin_describe_topic(cli->client, args->name, &d, &err) != STI_OK) {
+        cli_line(stderr, "warning: topic %s exists, and may have other settings: %s", args->name,
+                 err.msg);
+        return;
+    }
+
+    warn_of_count(args->name, "partitions", (int64_t)d->partition_count, args->partitions);
+    warn_of_count(args->name, "replication", d->replication, args->replication);
+    if (given->count > 0 && d->config_count == 0) {
+        cli_line(stderr, "warning: topic %s exists, and you may not see its settings", args->name);
+    }
+
+    for (size_t i = 0; d->config_count > 0 && i < given->count; i++) {
+        const struct sti_admin_setting *row = &given->rows[i];
+        const char *present = value_of(d, row->key);
+        if (present == NULL) {
+            cli_line(stderr, "warning: topic %s exists, and does not set %s", args->name, row->key);
+        } else if (!is_same_value(row->value, present)) {
+            cli_line(stderr, "warning: topic %s exists with %s=%s, not %s", args->name, row->key,
+                     present, row->value);
+        }
+    }
+    sti_admin_description_free(d);
 }
 
 static int run_create(struct cli *cli, int argc, char **argv)
@@ -142,6 +256,9 @@ static int run_create(struct cli *cli, int argc, char **argv)
                                     (int32_t)args.replication, args.settings.rows,
                                     args.settings.count, &created, &err);
     } while (cli_should_repeat(cli, rc, began_us));
+    if (rc == STI_E_ALREADY_EXISTS && cli->if_not_exists) {
+        warn_of_differences(cli, &args);
+    }
     if (rc != STI_OK) {
         return cli_skip_or_error(cli, args.name, rc, &err);
     }
@@ -160,6 +277,74 @@ static int run_create(struct cli *cli, int argc, char **argv)
     return CLI_OK;
 }
 
+/* Print what a change would lose, as the result of --dry-run. */
+static int dry_run(const struct cli *cli, const cli_change *change)
+{
+    json_t *preview;
+    struct sti_err err;
+
+    int rc = cli_preview(cli, change, &preview, &err);
+    if (rc != STI_OK) {
+        return cli_skip_or_error(cli, change->topic, rc, &err);
+    }
+
+    if (cli->json) {
+        cli_print_json(json_pack("{s:s,s:b,s:O}", "name", change->topic, "dry_run", true, "losses",
+                                 cli_preview_losses(preview)));
+    } else if (json_array_size(cli_preview_losses(preview)) == 0) {
+        puts("this would lose nothing");
+    } else {
+        cli_preview_print(stdout, preview);
+    }
+    json_decref(preview);
+    return CLI_OK;
+}
+
+/* True if a loss is caused by a limit that is given without a unit. */
+static bool lacks_unit(const struct cli_settings *settings, const json_t *losses)
+{
+    for (size_t i = 0; i < json_array_size(losses); i++) {
+        const char *key = json_string_value(json_object_get(json_array_get(losses, i), "setting"));
+        if (strncmp(key, "retention.", strlen("retention.")) == 0 &&
+            bare_number(settings, key) != NULL) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Show what an alteration loses. A person is asked, and a script must have spelled it out.
+ * @return STI_OK: make the change; STI_E_CANCELLED, STI_E_PRECONDITION, or as cli_preview */
+static int alter_confirm(const struct cli *cli, const struct cli_settings *settings,
+                         const cli_change *change, struct sti_err *err)
+{
+    json_t *preview;
+
+    int rc = cli_preview(cli, change, &preview, err);
+    if (rc == STI_E_UNSUPPORTED && strstr(err->msg, "PreviewChange") != NULL) {
+        return sti_err_set(err, STI_E_PRECONDITION,
+                           "nothing was changed, because the node is too old to say what that "
+                           "would lose: confirm with --yes");
+    }
+
+    const json_t *losses = cli_preview_losses(preview);
+    if (json_array_size(losses) > 0 && cli_can_ask()) {
+        rc = cli_preview_ask(cli, change, &preview, "Make the change?", err);
+    } else {
+        cli_preview_print(stderr, preview);
+        if (cli_preview_surprises(preview)) {
+            rc = sti_err_set(err, STI_E_PRECONDITION,
+                             "nothing was changed, because of this loss: confirm with --yes%s",
+                             lacks_unit(settings, losses)
+                                 ? "; a shorter retention needs only a unit, as in retention.ms=30d"
+                                 : "");
+        }
+    }
+
+    json_decref(preview);
+    return rc;
+}
+
 static int run_alter(struct cli *cli, int argc, char **argv)
 {
     struct topic_args args;
@@ -173,7 +358,28 @@ static int run_alter(struct cli *cli, int argc, char **argv)
         return cli_usage(cli, "nothing to alter: give --partitions or --config");
     }
 
-    int rc = args.yes ? STI_OK : cli_alter_check(cli, args.name, &args.settings, args.flags, &err);
+    Streamit__V1__ConfigEntry entries[CLI_SETTINGS_MAX], *pointers[CLI_SETTINGS_MAX];
+    for (size_t i = 0; i < args.settings.count; i++) {
+        const struct sti_admin_setting *row = &args.settings.rows[i];
+        pointers[i] = &entries[i];
+        streamit__v1__config_entry__init(&entries[i]);
+        entries[i].key = (char *)(uintptr_t)row->key;
+        entries[i].value = (char *)(uintptr_t)(row->value == NULL ? "" : row->value);
+        entries[i].reset = row->value == NULL;
+    }
+
+    cli_change change =
+        cli_change_of(STREAMIT__V1__CHANGE_KIND__CHANGE_KIND_ALTER_TOPIC, args.name, NULL, NULL);
+    change.partitions = (int32_t)args.partitions;
+    change.config = pointers;
+    change.n_config = args.settings.count;
+    change.defaults = args.defaults;
+    change.allow_data_loss = (args.flags & STI_ALTER_ALLOW_DATA_LOSS) != 0;
+    if (args.dry_run) {
+        return dry_run(cli, &change);
+    }
+
+    int rc = args.yes ? STI_OK : alter_confirm(cli, &args.settings, &change, &err);
     if (rc == STI_OK) {
         rc = sti_admin_alter_topic_with(cli->client, args.name, (int32_t)args.partitions,
                                         args.settings.rows, args.settings.count, args.flags, &err);
@@ -418,12 +624,8 @@ static int run_release(struct cli *cli, int argc, char **argv)
 
 static bool has_setting(const struct sti_admin_description *d, const char *key, const char *value)
 {
-    for (size_t i = 0; i < d->config_count; i++) {
-        if (strcmp(d->config[i].key, key) == 0) {
-            return strcmp(d->config[i].value, value) == 0;
-        }
-    }
-    return false;
+    const char *present = value_of(d, key);
+    return present != NULL && strcmp(present, value) == 0;
 }
 
 /* Say where the bytes of the deleted records of the partitions [first, end) can still be. */
@@ -460,18 +662,38 @@ static void print_remains(struct cli *cli, const char *topic, int32_t first, int
     sti_admin_description_free(d);
 }
 
+static cli_change deletion_of(const struct topic_args *args)
+{
+    return cli_change_of(STREAMIT__V1__CHANGE_KIND__CHANGE_KIND_DELETE_RECORDS, args->name, NULL,
+                         &args->before);
+}
+
 /* Delete records in the partitions [first, end). The results before a failure are still printed. */
 static int delete_records(struct cli *cli, struct topic_args *args, int32_t first, int32_t end)
 {
-    json_t *rows = json_array();
+    json_t *rows = json_array(), *accepted = NULL;
     struct sti_err err;
-    int rc = STI_OK;
     bool has_deleted = false;
-    for (int32_t p = first; rc == STI_OK && p < end; p++) {
-        int64_t start;
-        args->before.partition = p;
 
-        rc = sti_admin_delete_records(cli->client, &args->before, &start, &err);
+    const cli_change change = deletion_of(args);
+    int rc = args->yes ? STI_OK
+                       : cli_preview_guard(cli, &change, "Delete the records?", &accepted, &err);
+    const json_t *shown = json_object_get(accepted, "offsets");
+
+    for (int32_t p = first; rc == STI_OK && p < end; p++) {
+        struct sti_assigned before = args->before;
+        int64_t start;
+        before.partition = p;
+
+        /* Records that have arrived since the question stay. */
+        const json_t *offset = json_array_get(shown, (size_t)p);
+        bool can_move = before.timestamp_ms >= 0 || before.offset < 0;
+        if (can_move && offset != NULL && json_integer_value(offset) >= 0) {
+            before.timestamp_ms = -1;
+            before.offset = json_integer_value(offset);
+        }
+
+        rc = sti_admin_delete_records(cli->client, &before, &start, &err);
         if (rc == STI_OK) {
             has_deleted = has_deleted || start > 0;
             json_array_append_new(
@@ -487,6 +709,7 @@ static int delete_records(struct cli *cli, struct topic_args *args, int32_t firs
     }
 
     bool began = json_array_size(rows) > 0;
+    json_decref(accepted);
     json_decref(rows);
     if (rc == STI_OK && has_deleted) {
         (void)fflush(stdout); /* the notes follow the results */
@@ -530,6 +753,11 @@ static int run_delete_records(struct cli *cli, int argc, char **argv)
     }
 
     args.before.topic = args.name;
+    args.before.partition = (int32_t)args.partition;
+    if (args.dry_run) {
+        const cli_change change = deletion_of(&args);
+        return dry_run(cli, &change);
+    }
     if (args.partition >= 0) {
         return delete_records(cli, &args, (int32_t)args.partition, (int32_t)args.partition + 1);
     }
@@ -568,7 +796,8 @@ static const struct cli_option create_topic_options[] = {
 };
 const struct cli_command cli_create_topic = {
     "topic create", "create a topic",
-    "A name has up to 249 letters, digits, '.', '_' and '-'.\n\n"
+    "A name has up to 249 letters, digits, '.', '_' and '-'.\n"
+    "With --if-not-exists, a warning names each given value that the existing topic lacks.\n\n"
     "Example:\n"
     "  streamit topic create orders --partitions 6 --config retention.ms=30d\n",
     run_create, create_topic_options};
@@ -582,13 +811,15 @@ static const struct cli_option alter_topic_options[] = {
      "not set a value themselves"},
     {"allow-data-loss", NULL, OPT_ALLOW_DATA_LOSS,
      "the new storage may be one that is not durable"},
-    {"yes", NULL, OPT_YES, "do not ask before a change that deletes records"},
+    {"dry-run", NULL, OPT_DRY_RUN, "change nothing; print what would be lost"},
+    {"yes", NULL, OPT_YES, "do not ask before a change that loses something"},
     {0},
 };
 const struct cli_command cli_alter_topic = {
     "topic alter", "add partitions, change settings",
-    "If a shorter retention, compaction or the end of tiering deletes records at once, the\n"
-    "command says how many, and asks. A script needs --yes, or a unit in each new limit.\n\n"
+    "If a shorter retention, compaction or the end of tiering deletes records, or if new\n"
+    "partitions move the keys of a compacted topic, the command says how many, and asks.\n"
+    "A script needs --yes; for a shorter retention, a unit in each new limit is enough.\n\n"
     "With --config storage=INSTANCE, each node moves its replicas of the topic to that\n"
     "storage instance. Clients continue meanwhile. `topic describe` shows the progress.\n\n"
     "Example:\n"
@@ -620,6 +851,8 @@ static const struct cli_option delete_records_options[] = {
     {"before", "W", OPT_BEFORE,
      "the first record that stays: an offset, a time as for `consume --from`, or end, which "
      "deletes all records"},
+    {"dry-run", NULL, OPT_DRY_RUN, "delete nothing; print what would be lost"},
+    {"yes", NULL, OPT_YES, "do not ask on a terminal before unfinished work is deleted"},
     {"if-exists", NULL, CLI_OPT_IF_EXISTS, "succeed if the topic does not exist"},
     {0},
 };

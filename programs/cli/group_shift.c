@@ -17,6 +17,7 @@
 #include "decoder.h"
 #include "lib/base/escape.h"
 #include "lib/base/xalloc.h"
+#include "preview.h"
 #include "streamit/queues.h"
 
 enum { POLL_MS = 50, EXCERPT_SIZE = 400 };
@@ -426,6 +427,31 @@ static int plan_apply(struct plan *plan, size_t *done, struct sti_err *err)
     return rc;
 }
 
+/* Show, or ask about, the failed jobs that a queue group forgets. The moves show all else. */
+static int plan_preview(const struct plan *plan, struct sti_err *err)
+{
+    const struct cli_shift *shift = plan->shift;
+    if (sti_admin_group_queue(plan->group) == NULL || (shift->yes && !shift->dry_run)) {
+        return STI_OK;
+    }
+
+    json_t *losses = shift->dry_run ? json_array() : NULL;
+    int rc = STI_OK;
+    for (size_t i = 0; rc == STI_OK && i < plan->count; i++) {
+        const struct move *move = &plan->moves[i];
+        const struct sti_assigned to = {.topic = move->topic,
+                                        .partition = move->partition,
+                                        .offset = move->offset,
+                                        .timestamp_ms = -1};
+        if (move->offset != move->old) {
+            rc = cli_preview_reset(plan->cli, shift->group, &to, losses, err);
+        }
+    }
+
+    json_decref(losses);
+    return rc;
+}
+
 int cli_group_shift(struct cli *cli, const struct cli_shift *shift)
 {
     struct plan plan = {.cli = cli, .shift = shift};
@@ -434,6 +460,10 @@ int cli_group_shift(struct cli *cli, const struct cli_shift *shift)
     int status = shift->skips && !cli->json ? cli_decoder_open(cli, &plan.decoder) : CLI_OK;
     if (status == CLI_OK) {
         int rc = plan_make(&plan, &err);
+        if (rc == STI_OK) {
+            rc = plan_preview(&plan, &err);
+        }
+
         size_t done = rc == STI_OK ? plan.count : 0;
         if (rc == STI_OK && !shift->dry_run) {
             rc = plan_apply(&plan, &done, &err);

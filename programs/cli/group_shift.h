@@ -10,7 +10,7 @@ struct cli_shift {
     int32_t partition; /* -1: all */
     bool skips;        /* move past the next record; `by` is ignored */
     int64_t by;        /* offsets; negative: back */
-    bool dry_run;
+    bool dry_run, yes;
     const char *expect; /* NULL, or the id of the only plan that may be applied */
 };
 

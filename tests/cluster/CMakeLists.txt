@@ -1,6 +1,6 @@
 # Several daemons that form a cluster.
 streamit_scripts(cluster changes cluster_move compacted dead_node doctor engines formation gateway gray visible transactional_client validator_reload waits LABELS integration cluster)
-streamit_scripts(cluster schemas LABELS integration cluster)
+streamit_scripts(cluster schemas losses LABELS integration cluster)
 streamit_scripts(cluster http_forwarder LABELS integration cluster)
 streamit_scripts(cluster failover LABELS integration cluster long_form)
 streamit_test(cluster_failing_plugins LABELS integration cluster COMMAND test_failing_plugins.py Crashes Recovery)

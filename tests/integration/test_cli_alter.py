@@ -1,5 +1,5 @@
 #!/usr/bin/env tests/python
-"""`topic alter` deletes no records without a unit, --yes or an answer on the terminal."""
+"""No change loses records, keys or unfinished work without a unit, --yes or an answer on the terminal."""
 
 import json
 import os
@@ -9,6 +9,7 @@ import subprocess
 import time
 
 import harness
+from queue_states import fail_all
 
 DAY_MS = 86400000
 
@@ -41,20 +42,32 @@ class Alter(harness.TestCase):
     def silent(self, line):
         self.assertNotIn("deletes", self.do(f"topic alter {line}").err)
 
-    def answer(self, line, text):
-        """Run a command on a terminal, and type a line. Returns its exit status, and what it has shown."""
+    def answer(self, line, *answers):
+        """Run a command on a terminal, and type a line for each question. A function runs before the next line.
+
+        Returns the exit status, and what the command has shown.
+        """
         leader, follower = harness.terminal()
         self.addCleanup(os.close, leader)
         command = [harness.CLI, "--server", self.server.server, *shlex.split(line)]
         process = harness.spawn(command, stdin=follower, stdout=subprocess.DEVNULL, stderr=follower)
         os.close(follower)
 
-        seen = b""
-        while b"[y/N]" not in seen:
-            self.assertTrue(select.select([leader], [], [], harness.WAIT_S)[0], seen)
-            seen += os.read(leader, 4096)
-        os.write(leader, text)
+        seen, answered = b"", 0
+        for text in answers:
+            while seen.count(b"[y/N]") <= answered:
+                self.assertTrue(select.select([leader], [], [], harness.WAIT_S)[0], seen)
+                seen += os.read(leader, 4096)
+            if callable(text):
+                text()
+            else:
+                os.write(leader, text)
+                answered += 1
         return process.wait(harness.WAIT_S), seen.decode()
+
+    def losses(self, line):
+        rows = self.do(f"{line} --dry-run --json").json["losses"]
+        return [(row["kind"].removeprefix("LOSS_KIND_"), row["reader"], row["count"]) for row in rows]
 
     def test_a_shorter_retention(self):
         self.fill("t", days=(5, 3, 0, 4))
@@ -105,18 +118,89 @@ class Alter(harness.TestCase):
         self.silent("--defaults -c retention.ms=")
         self.silent("--defaults -c retention.ms=30d")
         self.silent("own -c retention.ms=")
-        self.refused("--defaults", "-c retention.ms=", "topic own", "not known")
+        self.refused("--defaults", "-c retention.ms=", "topic own", "kept for 7d")
 
-    def test_compaction_of_records_without_a_key(self):
-        self.fill("t", "--partitions 2", key="k")
-        self.silent("t -c cleanup.policy=compact")
+    def test_compaction(self):
+        self.fill("t", "--partitions 2", days=(0,), key="k")
+        self.silent("t -c cleanup.policy=compact -c min.compaction.lag.ms=1d")
+        self.do("produce t --key-separator :", data=b"k:2\nk:3\nother:1\n")
+        self.refused("t", "-c min.compaction.lag.ms=1h", "up to 2 older values")
         self.silent("t -c cleanup.policy=delete")
+        self.refused("t", "-c cleanup.policy=compact,delete", "deletes 2 older values")
 
         self.do("produce t --partition 0 --transactional-id x", data=b"a\nb\n")
         self.do("produce t --partition 1", data=b"c\n")
-        shown = self.refused("t", "-c cleanup.policy=compact,delete -c retention.ms=1d", "up to 3 without a key")
+        shown = self.refused(
+            "t", "-c cleanup.policy=compact,delete -c retention.ms=1d", "up to 3 records without a key"
+        )
         self.assertNotIn("unit", shown)
         self.do("topic alter t -c cleanup.policy=compact -y")
+
+    def test_new_partitions_move_the_keys_of_a_compacted_topic(self):
+        self.fill("log", key="k")
+        self.assertEqual(self.do("topic alter log --partitions 2").err, "")
+
+        self.do("topic create table -c cleanup.policy=compact")
+        self.assertEqual(self.do("topic alter table --partitions 2").err, "")
+        self.do("produce table --key-separator :", data=b"anna:1\nbernd:1\nanna:2\n")
+        self.refused("table", "--partitions 4", "moves up to 2 keys")
+        self.assertEqual(len(self.do("topic describe table --json").json["partitions"]), 2)
+
+    def test_only_what_was_confirmed_is_applied(self):
+        self.fill("t")
+        before = self.settings("t")
+
+        def grow():
+            self.do("produce t --count 20 --size 1")
+
+        def replace():
+            self.do("topic delete t")
+            self.fill("t", days=(0,))
+
+        status, shown = self.answer("topic alter t -c retention.ms=1s", grow, b"y\n", replace, b"y\n", b"n\n")
+        self.assertRegex(shown, "(?s)up to 5 of 5.*has changed.*up to 25 of 25.*has changed.*up to 1 of 1")
+        self.assertEqual((status, self.settings("t")), (1, before))
+
+    def test_unfinished_work(self):
+        self.do("topic create t")
+        fail_all(self, self.server, self.server.kafka, [b"a", b"b", b"c"])
+        self.do("produce t --count 17 --size 1")
+        for group, offset in ("streamit.forwarder.hook", 15), ("plain", 1):
+            self.do(f"group reset {group} --topic t --to {offset}")
+
+        failed, jobs = ("FAILED_JOBS", "q", 3), ("BACKLOG", "q", 17)
+        everything = [("RECORDS", "", 20), jobs, failed, ("BACKLOG", "streamit.forwarder.hook", 5)]
+        for line, expected in (
+            ("topic delete t", everything),
+            ("topic alter t -c retention.bytes=1", everything),
+            ("topic delete-records t --before 2", [("RECORDS", "", 2), ("FAILED_JOBS", "q", 2)]),
+            ("topic delete-records t --before 5", [("RECORDS", "", 5), ("BACKLOG", "q", 2), failed]),
+            ("group delete plain", [("BACKLOG", "plain", 19)]),
+            ("group reset plain --to 4 --topic t", [("BACKLOG", "plain", 3)]),
+            ("group reset q --to beginning", [failed]),
+        ):
+            self.assertEqual(self.losses(line), expected, line)
+
+        # A person is asked, and only about what the command does not say.
+        status, shown = self.answer("topic delete t", b"\n")
+        self.assertEqual(status, 1)
+        self.assertIn("the forwarder streamit.forwarder.hook loses up to 5 records that it has not sent", shown)
+        self.assertEqual(self.answer("group delete plain")[0], 0)
+
+        # A record that arrives after the question stays.
+        line = "topic delete-records t --before end"
+        self.do("group delete streamit.forwarder.hook")
+        self.assertEqual(self.answer(line, lambda: self.do("produce t", data=b"late\n"), b"y\n")[0], 0)
+        self.assertEqual(self.do("consume t --until-end").out, "late\n")
+        self.do("topic delete t")
+
+    def test_an_existing_topic_with_other_settings(self):
+        same = "--partitions 2 -c retention.ms=1d -c cleanup.policy=compact,delete -c min.cleanable.dirty.ratio=0.20"
+        self.do(f"topic create t {same}")
+        self.assertEqual(self.do(f"topic create t --if-not-exists {same} --replication 1").err, "")
+
+        other = self.do("topic create t --if-not-exists --partitions 3 -c retention.ms=30d")
+        self.assertRegex(other.err, "(?s)with partitions 2, not 3.*with retention.ms=86400000, not 30d")
 
 
 if __name__ == "__main__":

@@ -168,7 +168,7 @@ class Deleting(ManyCase):
         while b"[y/N]" not in seen:
             self.assertTrue(select.select([leader], [], [], harness.WAIT_S)[0], seen)
             seen += os.read(leader, 4096)
-        self.assertRegex(seen, rb"^(would delete topic a\d\r\n){2}Delete 2 topics\?")
+        self.assertRegex(seen, rb"^(would delete topic a\d\r\ntopic a\d: this deletes .*\r\n){2}Delete 2 topics\?")
         self.do("topic create a3 --if-not-exists")
         os.write(leader, text)
         return process.wait(harness.WAIT_S)
@@ -179,8 +179,10 @@ class Deleting(ManyCase):
             self.do(f"topic create {topic}")
 
         self.assertEqual(self.do("topic delete 'a*' --dry-run").out, "would delete topic a1\nwould delete topic a2\n")
+        planned = self.do("topic delete 'a*' a2 x --dry-run --json", status=1).json
+        self.assertEqual([len(row.pop("losses", [])) for row in planned["topics"]], [1, 0, 1])
         self.assertEqual(
-            self.do("topic delete 'a*' a2 x --dry-run --json", status=1).json,
+            planned,
             {"topics": [{"name": "a2"}, {"name": "x", "error": "UNKNOWN_TOPIC"}, {"name": "a1"}], "dry_run": True},
         )
         unconfirmed = self.do("topic delete 'a*' b", data=b"y\n", status=1)

@@ -177,7 +177,7 @@ class Moves(StorageMoveCase):
         self.client.produce("t", 0, [Record(None, key=b"gone")])
         bury("t")
         self.begin_slowly(self.server, "disk2")  # the copy has the old value
-        self.ask("topic", "alter", "t", "--config=min.compaction.lag.ms=0")
+        self.ask("topic", "alter", "t", "--config=min.compaction.lag.ms=0", "--yes")
         bury("other")
         self.server.wait_log("compacted", topic="other")
         self.assertEqual(self.server.events("compacted", topic="t"), [])

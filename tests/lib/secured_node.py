@@ -48,6 +48,7 @@ CALLS = {
     "CreateTopic": ({"name": "new"}, "create", "new"),
     "AlterTopic": ({"name": "own", "partitions": 2}, "alter", "own"),
     "DeleteTopic": ({"name": "own"}, "delete", "own"),
+    "PreviewChange": ({"change": 2, "topic": "own"}, "delete", "own"),
     "DescribeTopic": ({"name": "secret"}, "describe", "secret"),
     "FindLeader": ({"topic": "missing"}, "describe", "missing"),
     "DescribeCluster": ({}, "describe", None),

@@ -301,7 +301,13 @@ class InBrowser(BrowserCase):
             if at and is_forbidden:
                 self.assertEqual(keys.offered(), [], at)
                 keys.show_forbidden()
-            return keys.do(label, **fields) or keys.submit()
+
+            # A dialog that begins with a dry run is refused before it has any fields.
+            keys.begin(label)
+            if is_forbidden and keys.message():
+                return keys.message()
+            keys.fill(**fields)
+            return keys.submit() or keys.submit()
 
         for *step, _ in steps:
             self.assertIn("User:eve may not", attempt(*step, is_forbidden=True), step)

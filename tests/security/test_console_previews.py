@@ -41,12 +41,12 @@ class Previews(ConsoleChecks):
         self.assertIn("up to 3 of 4 records at once", self.text("#loss"))
         keys.fill(**{"retention.ms": "3600"})
         self.assertEqual((keys.submit(), keys.submit()), ("", ""))
-        self.assertRegex(self.text("#loss"), "up to 4 of 4 records.*kept for 3600 ms")
+        self.assertRegex(self.text("#loss"), "up to 4 of 4 records.*kept for 3600ms")
 
         self.send("aged", [{"value": "late"}] * 50)
         keys.fill(confirm="aged")
         self.assertEqual(keys.submit(), "")
-        self.assertRegex(self.text("#loss"), "has grown.*up to 54 of 54")
+        self.assertRegex(self.text("#loss"), "has changed.*up to 54 of 54")
 
         self.do("topic alter aged -c retention.ms=30d")
         self.assertIn("retention.ms changed while", keys.submit())
@@ -65,9 +65,9 @@ class Previews(ConsoleChecks):
         )
 
         for fields, expected in (
-            ({"retention.ms": ""}, "up to 1 of 3 records.*kept for 7 days"),
-            ({"retention.bytes": "10 bytes"}, "up to 3 of 3 records.*newest 10 B"),
-            ({"cleanup.policy": "compact"}, "up to 2 of 3 records.*2 without a key"),
+            ({"retention.ms": ""}, "up to 1 of 3 records.*kept for 7d"),
+            ({"retention.bytes": "10 bytes"}, "up to 3 of 3 records.*newest 10 bytes"),
+            ({"cleanup.policy": "compact"}, "compaction deletes 2 records without a key"),
         ):
             self.open("topic=mixed")
             self.assertEqual(keys.do("Configure", **fields), "")

@@ -367,6 +367,24 @@ class Positions(OneNode):
         for device in *connected, *map(self.resumed, filters):
             self.gets_in_any_order(device, "new topic", "new partition")
 
+    def test_a_dry_run_counts_the_backlog_of_sessions(self):
+        def backlog(*words):
+            rows = self.cli(self.broker, "topic", *words, "--dry-run", "--json").json["losses"]
+            return [row["text"].split(": ")[1] for row in rows if row["reader"] == "mqtt"]
+
+        self.produce("t", "a", "before")
+        for name in "first", "second":
+            self.device(name, "t/a", "later/a").leave()
+            self.produce("t", "a", 1, 2)
+        self.create("later")
+        self.produce("later", "a", 1)
+
+        text = "this takes up to {} from the backlog of {} of the plugin mqtt"
+        self.assertEqual(backlog("delete", "t"), [text.format("4 records", "2 sessions")])
+        self.assertEqual(backlog("delete-records", "t", "--before", 2), [text.format("1 record", "1 session")])
+        self.assertEqual(backlog("delete-records", "t", "--before", 1), [])
+        self.assertEqual(backlog("delete", "later"), [text.format("1 record", "2 sessions")])
+
     def test_each_partition_has_its_own_position(self):
         self.cli(self.broker, "topic", "create", "wide", "--partitions", 3)
         for partition in range(3):

@@ -47,8 +47,31 @@ static bool forward_to_owner(struct console_query *q, int kind, const char *name
 struct topic_work {
     struct sti_topic_change call; /* first */
     const struct sti_config_entry **config;
-    struct sti_config_entry entries[];
 };
+
+/* Collect the settings among the arguments. The caller frees the result. */
+static const struct sti_config_entry **config_of(const struct console_query *q, uint32_t *count)
+{
+    size_t room = json_object_size(q->args) + 1;
+    const struct sti_config_entry **config =
+        xcalloc(room, sizeof(void *) + sizeof(struct sti_config_entry));
+    struct sti_config_entry *entries = (void *)(config + room);
+
+    const char *key;
+    json_t *value;
+    json_object_foreach(q->args, key, value)
+    {
+        struct sti_config_entry *entry = &entries[*count];
+        if (strncmp(key, SET_PREFIX, strlen(SET_PREFIX)) == 0) {
+            *entry = (struct sti_config_entry){key + strlen(SET_PREFIX), json_string_value(value)};
+            config[(*count)++] = entry;
+        } else if (strncmp(key, RESET_PREFIX, strlen(RESET_PREFIX)) == 0) {
+            *entry = (struct sti_config_entry){key + strlen(RESET_PREFIX), NULL};
+            config[(*count)++] = entry;
+        }
+    }
+    return config;
+}
 
 static void on_topic_changed(struct sti_topic_change *call)
 {
@@ -66,24 +89,9 @@ static void on_topic_changed(struct sti_topic_change *call)
 static void topic_change(struct console_query *q,
                          int (*change)(void *, struct sti_topic_change *, struct sti_err *))
 {
-    size_t room = json_object_size(q->args);
-    struct topic_work *work = xcalloc(1, sizeof *work + room * sizeof work->entries[0]);
-    work->config = (const struct sti_config_entry **)xcalloc(room, sizeof(void *));
-
+    struct topic_work *work = xcalloc(1, sizeof *work);
     uint32_t count = 0;
-    const char *key;
-    json_t *value;
-    json_object_foreach(q->args, key, value)
-    {
-        struct sti_config_entry *entry = &work->entries[count];
-        if (strncmp(key, SET_PREFIX, strlen(SET_PREFIX)) == 0) {
-            *entry = (struct sti_config_entry){key + strlen(SET_PREFIX), json_string_value(value)};
-            work->config[count++] = entry;
-        } else if (strncmp(key, RESET_PREFIX, strlen(RESET_PREFIX)) == 0) {
-            *entry = (struct sti_config_entry){key + strlen(RESET_PREFIX), NULL};
-            work->config[count++] = entry;
-        }
-    }
+    work->config = config_of(q, &count);
 
     bool is_preview = console_number(q, "preview", 0) != 0;
     work->call =
@@ -203,24 +211,34 @@ static void on_group_changed(struct sti_group_call *call)
     free(call);
 }
 
-/* Fill in the topics and the target of a reset. Errors are in q->err. */
-static int reset_prepare(struct console_query *q, struct group_change *work)
+/* Read the arguments `to` and `at`. Errors are in q->err. */
+static int position_of(struct console_query *q, struct sti_group_start *out)
 {
-    struct sti_group_call *call = &work->call;
     const char *to = console_arg(q, "to");
     int64_t at = console_number(q, "at", -1);
 
     if (strcmp(to, "beginning") == 0) {
-        call->start = (struct sti_group_start){STI_OFFSET_EARLIEST, -1};
+        *out = (struct sti_group_start){STI_OFFSET_EARLIEST, -1};
     } else if (strcmp(to, "end") == 0) {
-        call->start = (struct sti_group_start){STI_OFFSET_LATEST, -1};
+        *out = (struct sti_group_start){STI_OFFSET_LATEST, -1};
     } else if (strcmp(to, "time") == 0 && at >= 0) {
-        call->start = (struct sti_group_start){at, -1};
+        *out = (struct sti_group_start){at, -1};
     } else if (strcmp(to, "offset") == 0 && at >= 0) {
-        call->start = (struct sti_group_start){STI_OFFSET_LATEST, at};
+        *out = (struct sti_group_start){STI_OFFSET_LATEST, at};
     } else {
         return sti_err_set(&q->err, STI_E_INVALID_ARGUMENT,
                            "to: expected beginning or end, or time or offset with `at`");
+    }
+    return STI_OK;
+}
+
+/* Fill in the topics and the target of a reset. Errors are in q->err. */
+static int reset_prepare(struct console_query *q, struct group_change *work)
+{
+    struct sti_group_call *call = &work->call;
+
+    if (position_of(q, &call->start) != STI_OK) {
+        return q->err.code;
     }
 
     for (char *rest = work->names; rest != NULL; call->row_count++) {
@@ -278,10 +296,83 @@ static void group_delete(struct console_query *q)
     group_change(q, STI_GROUP_DELETE, "");
 }
 
+/* ---- what a change would lose -------------------------------------------------------------- */
+
+static void preview_free(struct sti_preview *call)
+{
+    free((void *)(uintptr_t)call->config);
+    free(call);
+}
+
+static void on_previewed(struct sti_preview *call)
+{
+    if (call->status != STI_OK) {
+        console_fail(call->user, call->status, &call->err);
+        preview_free(call);
+        return;
+    }
+
+    json_t *rows = json_array();
+    for (uint32_t i = 0; i < call->loss_count; i++) {
+        const struct sti_loss *loss = call->losses[i];
+        (void)json_array_append_new(
+            rows, json_pack("{s:o,s:I,s:b}", "text", console_text(loss->text), "count",
+                            (json_int_t)loss->count, "stated", (int)loss->is_stated));
+    }
+
+    console_finish(call->user, json_pack("{s:o,s:s,s:b}", "losses", rows, "receipt", call->receipt,
+                                         "is_confirmed", (int)call->is_confirmed));
+    preview_free(call);
+}
+
+static const char *text_of(struct console_query *q, const char *name)
+{
+    const char *text = console_arg(q, name);
+    return text == NULL ? "" : text;
+}
+
+/* The argument `of` is the action in question, and `name` is its topic or group. */
+static void losses(struct console_query *q)
+{
+    static const char *const changes[] = {[STI_CHANGE_ALTER_TOPIC] = "topic_alter",
+                                          [STI_CHANGE_DELETE_TOPIC] = "topic_delete",
+                                          [STI_CHANGE_DELETE_RECORDS] = "topic_purge",
+                                          [STI_CHANGE_DELETE_GROUP] = "group_delete",
+                                          [STI_CHANGE_RESET_OFFSETS] = "group_reset"};
+    int32_t change = STI_CHANGE_RESET_OFFSETS;
+    while (change > 0 && strcmp(changes[change], console_arg(q, "of")) != 0) {
+        change--;
+    }
+
+    bool of_group = change == STI_CHANGE_DELETE_GROUP || change == STI_CHANGE_RESET_OFFSETS;
+    struct sti_preview *call = xmalloc(sizeof *call);
+    *call = (struct sti_preview){.struct_size = sizeof *call,
+                                 .change = change,
+                                 .request = &q->request,
+                                 .topic = text_of(q, of_group ? "topic" : "name"),
+                                 .group = of_group ? console_arg(q, "name") : "",
+                                 .partitions = (int32_t)console_number(q, "partitions", -1),
+                                 .partition = (int32_t)console_number(q, "partition", -1),
+                                 .to = {STI_OFFSET_LATEST, -1},
+                                 .confirmed = text_of(q, "confirmed"),
+                                 .done = on_previewed,
+                                 .user = q};
+    call->config = config_of(q, &call->config_count);
+
+    int rc = console_arg(q, "to") == NULL ? STI_OK : position_of(q, &call->to);
+    if (rc == STI_OK) {
+        rc = console_broker(q)->preview(q->console->broker.self, call, &q->err);
+    }
+    if (rc != STI_OK) {
+        preview_free(call);
+        console_fail(q, rc, &q->err);
+    }
+}
+
 /* ---- the table, and the checks that all actions share --------------------------------------- */
 
 enum { OPTIONAL, REQUIRED };
-enum { TEXT = 0, ARGUMENTS_MAX = 6 };
+enum { TEXT = 0, ARGUMENTS_MAX = 10 };
 
 struct argument {
     const char *name; /* or a pattern */
@@ -348,6 +439,19 @@ static const struct action {
      "group",
      group_delete,
      {{"name", REQUIRED, TEXT}, {"confirm", REQUIRED, TEXT}}},
+    {"losses",
+     "topic",
+     losses,
+     {{"name", REQUIRED, TEXT},
+      {"of", REQUIRED, TEXT},
+      {"confirmed", OPTIONAL, TEXT},
+      {"topic", OPTIONAL, TEXT},
+      {"partitions", OPTIONAL, INT32_MAX},
+      {"partition", OPTIONAL, INT32_MAX},
+      {"to", OPTIONAL, TEXT},
+      {"at", OPTIONAL, INT64_MAX},
+      {SET_PREFIX "*", OPTIONAL, TEXT},
+      {RESET_PREFIX "*", OPTIONAL, TEXT}}},
     {"user_create",
      "user",
      console_user_create,

@@ -24,7 +24,7 @@
  *     records  topic, partition, from,    one step of a search, see records.c
  *              time, to, key, keys,
  *              text, limit, last, since,
- *              until, keyless, filter,
+ *              until, filter,
  *              decode, lines
  *     record   topic, partition, offset,  a piece of the key, value and headers of one record
  *              pos, decode, schemas_of

@@ -14,7 +14,6 @@
  * null for each of its `conditions`. Any other result says whether a record `has_schemas`.
  *
  * With `since` or `until`, only records with a timestamp in that range match; `until` is exclusive.
- * With `keyless`, the step returns no records, and counts those without a key.
  *
  * `record` returns the bytes of one record, in pieces. With `decode` it returns a row as above,
  * with all of the JSON. A dead letter may need the schemas of its source, which is `schemas_of`.
@@ -66,7 +65,6 @@ struct records {
     int64_t local_start; /* earlier records come from the object store */
     int64_t from, next, to;
     int64_t since_ms, until_ms;
-    int64_t keyless; /* -1: they are not counted */
     int64_t skipped; /* records in batches that are too large */
     uint64_t began_us, bytes;
     json_t *out;
@@ -109,10 +107,6 @@ static bool has_key(const struct records *work, const uint8_t *key, size_t len)
 static bool matches(struct records *work, const struct sti_record *record)
 {
     if (record->timestamp < work->since_ms || record->timestamp >= work->until_ms) {
-        return false;
-    }
-    if (work->keyless >= 0) {
-        work->keyless += record->key == NULL;
         return false;
     }
     if (work->key != NULL && !has_key(work, record->key, record->key_len)) {
@@ -272,10 +266,9 @@ static json_t *result_of(const struct records *work)
     json_t *records = work->lines.len > 0 ? NULL : work->out;
 
     return json_pack(
-        "{s:I,s:I,s:I,s:I,s:I,s:O*,s:o*,s:o*,s:o*,s:O*,s:O*}", "start", (json_int_t)work->start,
-        "end", (json_int_t)work->end, "from", (json_int_t)work->from, "next",
-        (json_int_t)work->next, "skipped", (json_int_t)work->skipped, "records", records, "keyless",
-        work->keyless < 0 ? NULL : json_integer(work->keyless), "has_schemas",
+        "{s:I,s:I,s:I,s:I,s:I,s:O*,s:o*,s:o*,s:O*,s:O*}", "start", (json_int_t)work->start, "end",
+        (json_int_t)work->end, "from", (json_int_t)work->from, "next", (json_int_t)work->next,
+        "skipped", (json_int_t)work->skipped, "records", records, "has_schemas",
         work->has_schemas ? json_true() : NULL, "decoded", is_decoded ? json_true() : NULL,
         "conditions", work->conditions, "problem", work->problem);
 }
@@ -603,11 +596,10 @@ static int arguments_check(const struct console_query *q, struct sti_err *err)
                            "filter: expected UTF-8 without a zero byte");
     }
 
-    bool is_plain = console_arg(q, "key") != NULL || console_arg(q, "text") != NULL ||
-                    console_number(q, "keyless", 0) != 0;
+    bool is_plain = console_arg(q, "key") != NULL || console_arg(q, "text") != NULL;
     if (is_plain && wants_decoding(q)) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                           "key, text and keyless cannot be combined with filter, decode or lines");
+                           "key and text cannot be combined with filter, decode or lines");
     }
     return STI_OK;
 }
@@ -755,7 +747,6 @@ void console_records(struct console_query *q)
     work->last = console_number(q, "last", 0) != 0;
     work->since_ms = console_number(q, "since", INT64_MIN);
     work->until_ms = console_number(q, "until", INT64_MAX);
-    work->keyless = console_number(q, "keyless", 0) != 0 ? 0 : -1;
     range_set(work);
     if (wants_decoding(q)) {
         decode_prepare(work);

@@ -12,7 +12,7 @@ add_custom_target(grpc_services_descriptors DEPENDS "${descriptor_set}")
 add_library(grpc_services STATIC handlers/access.c codec/records_decode.c calls.c client_limits.c handlers/clients.c handlers/cluster.c context.c handlers/descriptors.c handlers/fetch.c codec/fetch_encode.c handlers/fetch_stream.c handlers/groups.c handlers/group_settings.c
   handlers/health.c handlers/connection_order.c handlers/leader.c metrics.c handlers/stream_order.c waiting_calls.c handlers/produce.c codec/produce_decode.c handlers/produce_stream.c codec/records_encode.c handlers/reflection.c handlers/reload.c handlers/remote.c rpc.c services.c
   codec/status_map.c handlers/topics.c handlers/transactions.c codec/protobuf_reader.c
-  handlers/failed_records.c handlers/partitioner.c forward/message.c forward/async_call.c forward/local_call.c forward/peer_connections.c forward/internal_call.c forward/route_request.c forward/route.c forward/routed.c forward/multi_leader_fetch.c forward/routed_fetch_stream.c consume/consume_member.c consume/consume.c)
+  handlers/failed_records.c handlers/preview.c handlers/partitioner.c forward/message.c forward/async_call.c forward/local_call.c forward/peer_connections.c forward/internal_call.c forward/route_request.c forward/route.c forward/routed.c forward/multi_leader_fetch.c forward/routed_fetch_stream.c consume/consume_member.c consume/consume.c)
 set_source_files_properties(handlers/descriptors.c PROPERTIES OBJECT_DEPENDS "${descriptor_set}"
   COMPILE_DEFINITIONS "RPC_DESCRIPTOR_SET=\"${descriptor_set}\"")
 add_dependencies(grpc_services grpc_services_descriptors)

@@ -80,6 +80,7 @@ const struct rpc_method rpc_methods[] = {
           .changes = true),
     UNARY(RPC_API "DeleteTopic", "DeleteTopic", rpc_delete_topic_handle, .broker = true,
           .changes = true),
+    UNARY(RPC_API "PreviewChange", "PreviewChange", rpc_preview_change_handle, .broker = true),
     UNARY(RPC_API "ListTopics", "ListTopics", rpc_list_topics_handle, .broker = true),
     UNARY(RPC_API "DescribeTopic", "DescribeTopic", rpc_describe_topic_handle, .broker = true,
           ROUTED(RPC_TO_NAMED, describe_topic)),

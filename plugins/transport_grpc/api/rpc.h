@@ -332,6 +332,7 @@ void rpc_find_leader_handle(struct rpc_call *rpc);
 void rpc_describe_cluster_handle(struct rpc_call *rpc);
 void rpc_change_cluster_handle(struct rpc_call *rpc);
 void rpc_list_clients_handle(struct rpc_call *rpc);
+void rpc_preview_change_handle(struct rpc_call *rpc);
 void rpc_commit_offsets_handle(struct rpc_call *rpc);
 void rpc_fetch_offsets_handle(struct rpc_call *rpc);
 void rpc_leave_group_handle(struct rpc_call *rpc);

@@ -204,6 +204,7 @@ REFUSE(remote_call)
 REFUSE(plugins_call)
 REFUSE(group_settings)
 REFUSE(list_clients)
+REFUSE(preview)
 REFUSE_VISIT(list_topics, sti_topic_info, )
 REFUSE_VISIT(describe_cluster, sti_cluster_info, )
 REFUSE_VISIT(describe_options, sti_topic_config, )
@@ -334,7 +335,8 @@ static const struct sti_broker broker = {.iface = {.struct_size = sizeof broker,
                                          .queue_open = refuse_queue_open,
                                          .group_settings = refuse_group_settings,
                                          .usage_open = open_no_usage,
-                                         .list_clients = refuse_list_clients};
+                                         .list_clients = refuse_list_clients,
+                                         .preview = refuse_preview};
 
 static const struct sti_auth auth = {.iface = {.struct_size = sizeof auth,
                                                .major = STI_AUTH_MAJOR,

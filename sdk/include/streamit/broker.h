@@ -59,6 +59,7 @@
 #include "streamit/auth.h"
 #include "streamit/broker_clients.h"
 #include "streamit/broker_groups.h"
+#include "streamit/broker_losses.h"
 #include "streamit/broker_plugins.h"
 #include "streamit/broker_remote.h"
 #include "streamit/broker_topology.h"
@@ -73,7 +74,7 @@ extern "C" {
 
 #define STI_BROKER_ID    "streamit.broker"
 #define STI_BROKER_MAJOR 0
-#define STI_BROKER_MINOR 27
+#define STI_BROKER_MINOR 28
 /* The oldest minor that is compatible with this header. Major 0 allows any change. */
 #define STI_BROKER_MINOR_MIN 23
 
@@ -1065,6 +1066,10 @@ struct sti_broker {
      * @return STI_OK; STI_E_INVALID_ARGUMENT, STI_E_PERMISSION_DENIED, STI_E_THROTTLED,
      * STI_E_TIMED_OUT, STI_E_UNAVAILABLE: done never runs */
     int (*list_clients)(void *self, struct sti_list_clients *call, struct sti_err *err);
+
+    /* Since 0.28. Say what a change would lose, and change nothing: see broker_losses.h. Any thread.
+     * @return STI_OK; STI_E_UNAVAILABLE (starting or draining): done never runs */
+    int (*preview)(void *self, struct sti_preview *call, struct sti_err *err);
 };
 
 /* The vtable behind a binding. */

@@ -7,8 +7,8 @@ import {loadDecoded} from './decoded.js';
 import {formatted, loadRecord, recordOf, sourceOf} from './record.js';
 
 // For the dialogs of other modules.
-export {act, atMost, checkSameTopic, choice, confirmation, deletionText, dialog, field, forEach, isWorse, loadContents, NEW_READERS, note,
-  numberField, offsetsKey, previewTable, row};
+export {act, atMost, checkSameTopic, choice, confirmation, dialog, field, forEach, hasNewSurprises, loadLosses, lossText, NEW_READERS, note,
+  numberField, offsetsKey, previewTable, row, surprisesNotice};
 
 const RECORD_MAX = 16 << 20; // bytes, as CONSOLE_RECORD_MAX
 const RESET_TOPICS_MAX = 32; // of one request, as in actions.c
@@ -27,6 +27,19 @@ async function act(what, args, body = null) {
     throw new Error('The node has not responded. Check whether the change was made before you try again.');
   });
   return bodyOf(response);
+}
+
+// Ask the broker what the action `of` would lose. `shown` is an earlier result that the user has accepted.
+// @return {losses: {text, count, stated: the action itself says so}, is_confirmed: none is new or larger}
+const loadLosses = (of, args, shown) => act('losses', {...args, of, confirmed: shown?.receipt});
+const lossText = ({losses}) => losses.map(loss => `${capital(loss.text)}.`).join(' ');
+
+// For dialogs that show the records or offsets themselves: the other losses of some results, such as failed jobs.
+const surprisesOf = results => results.flatMap(result => result?.losses.filter(loss => !loss.stated) ?? []);
+const hasNewSurprises = now => !now.is_confirmed && surprisesOf([now]).length > 0;
+function surprisesNotice(...results) {
+  const losses = surprisesOf(results);
+  return losses.length ? having(element('p', 'notice long', lossText({losses})), {id: 'loss', tabIndex: 0}) : '';
 }
 
 // Run `work` for each item, some at a time, while `goesOn()` is true. @return the items that are left
@@ -408,6 +421,8 @@ export const purgeTopic = ({topic}) => dialog(`Purge ${topic}`, 'Delete the reco
     throw new Error('This topic is compacted, so it cannot be purged. Delete a key with a null value, or set cleanup.policy to compact,delete.');
   }
 
+  const losses = await loadLosses('topic_purge', {name: topic});
+
   // No deletion passes an open transaction.
   const partitions = whole.map(p => ({...p, end: p.stable, held: p.end - p.stable}));
   const partition = numberField('Partition', 'partition', {max: partitions.length - 1, placeholder: 'all'});
@@ -423,7 +438,7 @@ export const purgeTopic = ({topic}) => dialog(`Purge ${topic}`, 'Delete the reco
   partition.oninput();
 
   return {
-    content: [preview, row(confirm, partition)],
+    content: [preview, surprisesNotice(losses), row(confirm, partition)],
     async submit() {
       await checkSameTopic(topic, id);
 
@@ -433,19 +448,6 @@ export const purgeTopic = ({topic}) => dialog(`Purge ${topic}`, 'Delete the reco
       return {message};
     }};
 }, true);
-
-// The sentence about the deletion of `what`, whose partitions have `records`, apart from `unknown` partitions.
-const deletionText = (what, records, unknown) =>
-  `This deletes ${what} with ${atMost(records)} permanently.${unknown ? ` Not counted: ${plural(unknown, 'partition')} that cannot be read.` : ''}`;
-
-// A busy topic loses a few more records by the time of the confirmation. Asking again for those would never end.
-const isWorse = (loss, shown) => !shown || loss.records > 1.1 * shown.records || loss.unknown > shown.unknown;
-
-// What the deletion of a topic loses. @return {id, partitions, records, unknown: the partitions that were not counted}
-async function loadContents(name) {
-  const {id, partitions} = await loadTopic(name);
-  return {id, partitions: partitions.length, records: sum(partitions, p => p.end - p.start), unknown: partitions.filter(p => p.error).length};
-}
 
 export const deleteTopic = ({topic}) => dialog(`Delete the topic ${topic}`, 'Delete the topic', async () => {
   const confirm = confirmation(topic), readers = element('div', 'preview'), seen = new Set();
@@ -459,18 +461,20 @@ export const deleteTopic = ({topic}) => dialog(`Delete the topic ${topic}`, 'Del
     return seen.size > before;
   }
 
-  let [shown] = await Promise.all([loadContents(topic), showReaders()]);
-  const text = () => deletionText(plural(shown.partitions, 'partition'), shown.records, shown.unknown), loss = element('p', '', text());
+  const {id} = await ask('topic', {name: topic});
+  let [shown] = await Promise.all([loadLosses('topic_delete', {name: topic}), showReaders()]);
+  const loss = element('p', '', lossText(shown));
 
   return {
     content: [loss, readers, confirm.label],
     async submit() {
-      const [now, hasNewReaders] = await Promise.all([loadContents(topic), showReaders()]);
-      await checkSameTopic(topic, shown.id);
-      if (isWorse(now, shown)) {
+      const hasNewReaders = await showReaders();
+      await checkSameTopic(topic, id);
+      const now = await loadLosses('topic_delete', {name: topic}, shown);
+      if (!now.is_confirmed) {
         shown = now;
-        say(loss, text());
-        if (!hasNewReaders) throw new Error('The topic may have more records than the preview showed, so nothing was deleted. Check it, and confirm again.');
+        say(loss, lossText(shown));
+        if (!hasNewReaders) throw new Error('This may lose more than the preview showed, so nothing was deleted. Check it, and confirm again.');
       }
       if (hasNewReaders) throw new Error(NEW_READERS);
 
@@ -580,12 +584,23 @@ async function applyMoves(changes, topics, args) {
 }
 
 // @return {content: the preview, apply(): makes the change, and returns the number of offsets}
-async function planReset(topics, args, by, view) {
+async function planReset(topics, args, by, isQueue, view) {
   const ranges = await loadRanges(topics, args);
 
   // A reset to the same offset is not idle: a queue group then delivers its finished records again.
   const isChange = ({old, offset}) => offset != null && !(isRelative(args) && offset === old);
-  const plan = (moves, ...more) => ({content: [movesTable(moves), ...more], apply: () => applyMoves(moves.filter(isChange), topics, args)});
+
+  // The table shows what is skipped. Failed jobs are lost wherever the group goes.
+  const loadFailed = (topic, shown) => loadLosses('group_reset', {name: args.name, topic, partition: args.partition, to: 'beginning'}, shown);
+  const failed = new Map();
+  await forEach(isQueue ? topics : [], async topic => failed.set(topic, await loadFailed(topic)));
+
+  const plan = (moves, ...more) => ({content: [movesTable(moves), surprisesNotice(...failed.values()), ...more], async apply() {
+    await forEach(failed, async ([topic, shown]) => {
+      if (hasNewSurprises(await loadFailed(topic, shown))) throw having(new Error('More jobs have failed since the preview. Preview again.'), {isStale: true});
+    });
+    return applyMoves(moves.filter(isChange), topics, args);
+  }});
   if (!isRelative(args)) {
     const offsetOf = offsetsOf(await reset(topics, {...args, preview: 1}));
     return plan(ranges.map(range => ({...range, offset: offsetOf(range.topic, range.partition)})));
@@ -641,7 +656,7 @@ export const resetGroup = ({group}) => dialog(`Reset the offsets of ${group}`, '
         return {message: `Reset ${plural(changed, 'offset')} of ${group}.`};
       }
 
-      plan = await planReset(chosen, args, Number(shift.value), view);
+      plan = await planReset(chosen, args, Number(shift.value), Boolean(answer.settings), view);
       if (asked !== values()) return null;
 
       previewed = asked;
@@ -656,22 +671,23 @@ const offsetsKey = ({partitions}) => partitions.filter(row => row[2] >= 0).map(r
 
 export const deleteGroup = ({group}) => dialog(`Delete the group ${group}`, 'Delete the group', async () => {
   const confirm = confirmation(group), preview = element('div', 'preview');
-  let shown;
+  let shown, shownLosses;
 
-  function show(answer) {
+  function show(answer, losses) {
     const rows = answer.partitions.map(one => [one[0], one[1], committed(one[2]), figure(lagOf(one))]);
     shown = offsetsKey(answer);
+    shownLosses = losses;
     preview.replaceChildren(membersNotice(answer), element('p', '', 'This deletes the group and these offsets permanently. The records stay.'),
-      previewTable(['Topic', 'Partition:n', 'Committed:n', 'Lag:n'], rows), shortened(answer));
+      surprisesNotice(losses), previewTable(['Topic', 'Partition:n', 'Committed:n', 'Lag:n'], rows), shortened(answer));
   }
-  show(await ask('group', {name: group}));
+  show(await ask('group', {name: group}), await loadLosses('group_delete', {name: group}));
 
   return {
     content: [preview, confirm.label],
     async submit() {
-      const now = await ask('group', {name: group});
-      if (offsetsKey(now) !== shown) {
-        show(now);
+      const now = await ask('group', {name: group}), losses = await loadLosses('group_delete', {name: group}, shownLosses);
+      if (offsetsKey(now) !== shown || hasNewSurprises(losses)) {
+        show(now, losses);
         throw new Error('The offsets have changed since the preview, so nothing was deleted. Check them, and confirm again.');
       }
 

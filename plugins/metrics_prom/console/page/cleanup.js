@@ -3,8 +3,8 @@
 // The pattern only makes the preview. Each name in it is then deleted with a request of its own. So nothing that
 // appears later is deleted, and the rights and the audit log apply as for a single deletion.
 
-import {act, atMost, checkSameTopic, confirmation, deletionText, dialog, field, forEach, isWorse, loadContents, NEW_READERS, note,
-  offsetsKey} from './actions.js';
+import {act, atMost, checkSameTopic, confirmation, dialog, field, forEach, hasNewSurprises, loadLosses, lossText, NEW_READERS, note,
+  offsetsKey, surprisesNotice} from './actions.js';
 
 const NAMED_MAX = 5, FORBIDDEN = 'you may not delete them';
 
@@ -22,8 +22,9 @@ function fullTable(columns, rows) {
 
 // `find(pattern)` returns {items: {name, cells, skipReason: why it is not deleted}, more: the number of further matches,
 // warning}. `remove(item)` deletes one; if it has changed, it updates the item and fails, so that the user is asked again.
+// `action` is the name of that deletion, and each item gets its `losses`.
 // `findReaders(items)` is optional, and returns what the function of this name does.
-const cleanUp = ({noun, columns, loss, find, remove, findReaders = () => ({})}) => dialog(`Delete ${noun}s by a pattern`, 'Preview', async view => {
+const cleanUp = ({noun, action, columns, loss, find, remove, findReaders = () => ({})}) => dialog(`Delete ${noun}s by a pattern`, 'Preview', async view => {
   const pattern = field('Pattern', 'pattern', {required: true, placeholder: 'test-*'}), preview = having(element('div', 'preview'), {ariaLive: 'polite'});
   let listed, confirm; // what the user sees, or null before the preview
 
@@ -61,6 +62,9 @@ const cleanUp = ({noun, columns, loss, find, remove, findReaders = () => ({})}) 
     const asked = pattern.value, {items, more, warning} = await find(asked.trim());
     const selected = items.filter(item => !item.skipReason).sort((x, y) => collator.compare(x.name, y.name));
     seen.clear();
+
+    // An item whose losses are not known now counts as changed later.
+    await forEach(selected, async item => { item.losses = await loadLosses(action, {name: item.name}).catch(() => null); }, () => view.open);
     await showReaders(selected);
     if (asked !== pattern.value) return;
 
@@ -70,7 +74,8 @@ const cleanUp = ({noun, columns, loss, find, remove, findReaders = () => ({})}) 
       .filter(Boolean).map(text => element('p', 'notice', text));
 
     if (!selected.length) show(null, element('p', '', `No ${noun} that can be deleted matches this pattern.`), ...remarks);
-    else show(selected, element('p', '', loss(selected)), readers, ...remarks, fullTable(columns, selected.map(item => [item.name, ...item.cells])));
+    else show(selected, element('p', '', loss(selected)), surprisesNotice(...selected.map(item => item.losses)), readers, ...remarks,
+      fullTable(columns, selected.map(item => [item.name, ...item.cells])));
   }
 
   // One failure does not stop the others. Closing the dialog does.
@@ -116,9 +121,10 @@ async function findReaders(topics) {
 
 export const deleteTopics = () => cleanUp({
   noun: 'topic',
+  action: 'topic_delete',
   columns: ['Topic', 'Partitions:n', 'Records:n', 'Size:n wide'],
   findReaders,
-  loss: items => deletionText(plural(items.length, 'topic'), sum(items, item => item.records), sum(items, item => item.unknown)),
+  loss: items => `This deletes ${plural(items.length, 'topic')} with ${atMost(sum(items, item => Math.max(0, item.losses?.losses[0].count ?? item.records)))} permanently.`,
 
   async find(match) {
     const answers = await askLeaders({match, internal: 0, sizes: 1}), [{ids, found, topics}] = answers;
@@ -126,22 +132,24 @@ export const deleteTopics = () => cleanUp({
     return {more: found - topics.length, items: Array.from(topicsOf(answers).values(), topic => {
       const [, [, partitions, , , records, size]] = topicRow(topic), {name} = topic;
       const skipReason = /^(__|_schemas$)/.test(name) ? 'they are internal' : !Object.hasOwn(ids, name) && FORBIDDEN;
-      return {...topic, id: ids[name], unknown: topic.partitions - topic.known, cells: [partitions, records, size], skipReason};
+      return {...topic, id: ids[name], cells: [partitions, records, size], skipReason};
     })};
   },
 
   async remove(item) {
-    const {name, id} = item, now = await loadContents(name);
+    const {name, id} = item;
     await checkSameTopic(name, id);
-    if (isWorse(now, item)) {
-      having(item, now);
-      throw new Error(`It now has ${atMost(now.records)}${now.unknown ? `, and ${plural(now.unknown, 'partition')} that cannot be read` : ''}. Confirm again to delete it.`);
+    const now = await loadLosses('topic_delete', {name}, item.losses);
+    if (!now.is_confirmed) {
+      item.losses = now;
+      throw new Error(`${lossText(now)} Confirm again to delete it.`);
     }
     await act('topic_delete', {name, confirm: name});
   }});
 
 export const deleteGroups = () => cleanUp({
   noun: 'group',
+  action: 'group_delete',
   columns: ['Group', 'Lag:n'],
   loss: items => `This deletes ${plural(items.length, 'group')} and their offsets permanently. The records stay.`,
 
@@ -162,5 +170,11 @@ export const deleteGroups = () => cleanUp({
     const {name, offsets} = item, now = await ask('group', {name}), topics = [...new Set(now.partitions.map(([topic]) => topic))];
     item.offsets = offsetsKey(now);
     if (item.offsets !== offsets) throw new Error(`Its offsets have changed. It now reads ${firstNames(topics) || 'no topic'}. Confirm again to delete it.`);
+
+    const losses = await loadLosses('group_delete', {name}, item.losses);
+    if (hasNewSurprises(losses)) {
+      item.losses = losses;
+      throw new Error(`${lossText(losses)} Confirm again to delete it.`);
+    }
     await act('group_delete', {name, confirm: name});
   }});

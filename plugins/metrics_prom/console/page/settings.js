@@ -2,8 +2,7 @@
 //
 // It knows no setting. Their order, choices, units, defaults and help come from the node: see settings.c.
 
-import {act, checkSameTopic, choice, confirmation, dialog, field, isWorse, note, numberField, previewTable, row} from './actions.js';
-import {countLoss} from './losses.js';
+import {act, checkSameTopic, choice, confirmation, dialog, field, loadLosses, lossText, note, numberField, previewTable, row} from './actions.js';
 
 // The suffixes of lib/base/units.c, in microseconds and bytes. A capital M is no duration, because it may mean months.
 const SPELLINGS = {
@@ -121,9 +120,6 @@ function checkSameSettings(fields, settings) {
   if (outdated.length) throw new Error(`${outdated.map(one => one.name).join(', ')} changed while this dialog was open, so nothing was applied. Check the preview, and apply again.`);
 }
 
-const lossText = ({records, total, unknown, reasons}) => [`This deletes up to ${count(records)} of ${plural(total, 'record')} at once, permanently.`,
-  ...unknown ? [`Not counted: ${plural(unknown, 'partition')} without a leader.`] : [], ...reasons].join(' ');
-
 export const configureTopic = ({topic}) => dialog(`Configure ${topic}`, 'Apply', async view => {
   const [{id, count: total}, settings] = await Promise.all([ask('topic', {name: topic}), loadSettings(topic)]);
   const partitions = numberField('partitions', 'partitions', {min: total, value: total, required: true});
@@ -144,9 +140,9 @@ export const configureTopic = ({topic}) => dialog(`Configure ${topic}`, 'Apply',
   form.list.oninput();
 
   function showLoss(loss) {
-    say(warning, `${shownLoss ? 'The number has grown. ' : ''}${lossText(loss)}`);
+    say(warning, `${shownLoss ? 'The loss has changed. ' : ''}${lossText(loss)}`);
     shownLoss = loss;
-    having(view.ok, {textContent: 'Apply and delete the records', className: 'danger'});
+    having(view.ok, {textContent: 'Apply with this loss', className: 'danger'});
     preview.append(warning, confirm.label);
     confirm.focus();
   }
@@ -168,10 +164,9 @@ export const configureTopic = ({topic}) => dialog(`Configure ${topic}`, 'Apply',
       }
 
       // The node's refusal comes before the question.
-      const loss = await countLoss(topic, current, args);
-      if (loss && !shownLoss) await act('topic_alter', {...args, preview: 1});
+      const loss = await loadLosses('topic_alter', args, shownLoss);
       if (asked !== edits || !view.open) return null;
-      if (loss && isWorse(loss, shownLoss)) return showLoss(loss);
+      if (!loss.is_confirmed) return showLoss(loss);
 
       await act('topic_alter', args);
       return {message: `Changed ${names.join(', ')} of ${topic}.`};

@@ -950,6 +950,7 @@ REFUSE(refuse_plugins, sti_plugins_call)
 REFUSE(refuse_transaction, sti_transaction_call)
 REFUSE(refuse_group_settings, sti_group_settings)
 REFUSE(refuse_clients, sti_list_clients)
+REFUSE(refuse_preview, sti_preview)
 
 static struct sti_usage *open_no_usage(void *self, const struct sti_request *request,
                                        const char *software)
@@ -996,7 +997,8 @@ static const struct sti_broker fake_vtable = {.iface = {.struct_size = sizeof fa
                                               .group_call = fake_group_call,
                                               .group_settings = refuse_group_settings,
                                               .usage_open = open_no_usage,
-                                              .list_clients = refuse_clients};
+                                              .list_clients = refuse_clients,
+                                              .preview = refuse_preview};
 
 const struct sti_iface *fake_broker_iface(void)
 {
