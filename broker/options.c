@@ -200,6 +200,10 @@ static const struct sti_option *const own_options[] = {
                       "Objects instance that stores the old records of tiered topics; needed only "
                       "if several are configured. All nodes must reach the same store.",
                       .iface = STI_OBJECTS_ID, .flags = STI_OPT_RELOADABLE),
+    STI_OPTION_BOOL(CONF, "offsets_keep_expired", groups.keeps_expired, "true",
+                    "Keep expired offsets until their topic has deleted these positions, or "
+                    "memory is short. Lists leave them out. false: delete them at once, as Kafka "
+                    "does."),
     STI_OPTION_INT(CONF, "offsets_partitions", groups.partitions, "16", 1,
                    BROKER_OFFSETS_PARTITIONS_MAX, NULL,
                    "Partitions of the internal topic __consumer_offsets. Only used when the topic "
@@ -207,9 +211,9 @@ static const struct sti_option *const own_options[] = {
                    "files and up to 16 MiB that are not compacted."),
     STI_OPTION_INT(CONF, "offsets_retention_ms", groups.retention_ms, "2592000000", 1000, INT64_MAX,
                    "ms",
-                   "The offsets of a consumer group are deleted when it has had no members and "
-                   "committed nothing for this long. So are its offsets in a topic that no member "
-                   "has read for this long."),
+                   "The offsets of a consumer group expire when it has had no members and "
+                   "committed nothing for this long. So do its offsets in a topic that no member "
+                   "has read for this long. See offsets_keep_expired."),
     STI_OPTION_INT(
         CONF, "opening_parallel", partitions.opening_parallel, "0", 0, 64, NULL,
         "Partitions opened at the same time after a start; one place is reserved for partitions "
@@ -244,6 +248,9 @@ static const struct sti_option *const own_options[] = {
         "Limit on the memory in which all partitions remember idempotent producers, about 140 "
         "bytes for each producer and partition. Above half of its limit, the producers of a client "
         "are forgotten after 5 idle minutes. 0: no limit." POOL_DEFAULT_HELP),
+    STI_OPTION_BOOL(CONF, "queue_keep_failed", groups.keeps_failed, "true",
+                    "Keep a record that a queue group gives up as failed, unless a dead letter "
+                    "takes its place. false: drop it, as Kafka does."),
     STI_OPTION_INT(CONF, "quota_entities_max", limits.quota.entities_max, "10000", 64, 10000000,
                    NULL,
                    "Limit on the client IDs, and on the principals, whose usage is tracked. Beyond "

@@ -412,6 +412,7 @@ static int broker_create(const struct sti_host *host, const void *options, void 
     broker->transactions->offsets_topic = &broker->groups->coordinator.topic;
     broker->groups->drop_queue = broker_queues_drop;
     broker->groups->resume_queue = broker_queues_resume;
+    broker->groups->report_queue_deleted = broker_queues_report_deleted;
     broker->topics->create_internal = create_internal_topic;
 
     for (const struct broker_module *m = modules; m < modules + MODULES; m++) {

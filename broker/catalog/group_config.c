@@ -36,7 +36,7 @@ const struct group_setting group_settings[GROUP_SETTING_COUNT] = {
                  "broker.group_session_timeout_min_ms and broker.group_session_timeout_max_ms."},
     [GROUP_DEAD_LETTER_COPIES] =
         {.key = "errors.deadletterqueue.copy.record.enable",
-         .def = "false",
+         .def = "true",
          .forms = "true or false",
          .help = "Whether a dead letter has the key, the value and the headers of its record."},
     [GROUP_DEAD_LETTER_TOPIC] =
@@ -45,9 +45,8 @@ const struct group_setting group_settings[GROUP_SETTING_COUNT] = {
          .forms = "the name of a topic that is not internal",
          .help =
              "Topic that gets a dead letter for each record that is rejected, or whose deliveries "
-             "are used up. Empty: the former are dropped, and the latter wait for `streamit group "
-             "retry`. Dead letters are written as the "
-             "principal that last set this or errors.deadletterqueue.copy.record.enable."},
+             "are used up. Empty: they wait for `streamit group retry`. Dead letters are written "
+             "as the principal that last set this or errors.deadletterqueue.copy.record.enable."},
     [GROUP_OFFSET_RESET] = {.key = "share.auto.offset.reset",
                             .def = "earliest",
                             .forms = "latest, earliest, or an age such as by_duration:PT1H",
@@ -113,6 +112,7 @@ const struct group_config group_config_defaults = {.offset_reset = GROUP_RESET_E
                                                    .delivery_count_limit = 5,
                                                    .unfinished_max = 10000,
                                                    .may_renew = true,
+                                                   .dead_letter_copies = true,
                                                    .dead_letter_topic = "",
                                                    .dead_letter_principal = ""};
 

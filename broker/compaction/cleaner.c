@@ -295,8 +295,14 @@ static void swap_segments(struct broker_job *job)
     int rc = STI_OK;
     uint64_t before = broker_log_state(job->log).bytes;
 
+    bool has_purged = run->checkpoint.tombstone_end < run->filter.tombstone_end;
+    if (has_purged) {
+        run->checkpoint.tombstone_end = run->filter.tombstone_end;
+        run->checkpoint.tombstone_ms = broker_clock_stamp(run->broker);
+    }
+
     /* must be durable before a segment changes */
-    if (run->checkpoint.changed_end < run->filter.end ||
+    if (has_purged || run->checkpoint.changed_end < run->filter.end ||
         run->checkpoint.purged_end < run->purged_end) {
         run->checkpoint.changed_end = MAX(run->checkpoint.changed_end, run->filter.end);
         run->checkpoint.purged_end = MAX(run->checkpoint.purged_end, run->purged_end);

@@ -121,20 +121,26 @@ static bool is_young(const struct filter *filter, const struct sti_batch_header 
                                                              filter->now_ms, period_ms - 1));
 }
 
+static bool is_last_of_key(const struct filter *filter, const struct sti_record *record)
+{
+    return record->key != NULL &&
+           offset_map_get(&filter->map, record->key, record->key_len) <= record->offset;
+}
+
 static bool is_kept(const struct filter *filter, const struct sti_batch_header *header,
                     const struct sti_record *record)
 {
     if (is_marker(header)) {
         return is_young(filter, header) || record->offset >= filter->markers_end;
     }
-    if (record->key == NULL ||
-        offset_map_get(&filter->map, record->key, record->key_len) > record->offset) {
+    if (!is_last_of_key(filter, record)) {
         return false;
     }
     return record->value != NULL || is_young(filter, header) || record->offset >= filter->safe_end;
 }
 
-/* Count the records that stay, and the tombstones and markers among them. */
+/* Count the records that stay, and the tombstones and markers among them. Note the
+ * tombstones that expire. */
 static int count(struct filter *filter, const struct sti_batch_header *header, const uint8_t *data,
                  int32_t *kept, int32_t *tombstones, struct sti_err *err)
 {
@@ -153,6 +159,9 @@ static int count(struct filter *filter, const struct sti_batch_header *header, c
             if (record.value == NULL || is_marker(header)) {
                 (*tombstones)++;
             }
+        } else if (rc == STI_OK && record.value == NULL && !is_marker(header) &&
+                   is_last_of_key(filter, &record)) {
+            filter->tombstone_end = MAX(filter->tombstone_end, record.offset + 1);
         }
     }
     return rc == STI_E_END ? STI_OK : rc;

@@ -35,6 +35,7 @@ struct filter {
     size_t decompressed_max; /* a batch with more bytes fails; 0: STI_BATCH_INFLATED_MAX */
     bool large;              /* the open batch decompresses to more than STI_BATCH_SMALL_MAX */
     int64_t horizon_ms;      /* out: earliest time to remove a kept tombstone; 0: none */
+    int64_t tombstone_end;   /* out: the offset after the last expired tombstone */
     uint64_t removed;        /* out: number of records removed */
     uint64_t inflated;       /* out: bytes that were decompressed */
     struct sti_batch_iter iter;

@@ -20,6 +20,7 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "broker/groups/expiry.h"
 #include "broker/topics/topics.h"
 #include "lib/base/xalloc.h"
 
@@ -194,6 +195,7 @@ int group_admit_group(struct group_shard *shard, const char *name, struct pool_a
         return STI_OK;
     }
 
+    group_expiry_hurry(shard, payer);
     int rc = group_check_retained(NULL, payer, GROUP_BYTES + strlen(name), false, err);
     if (rc != STI_OK) {
         return rc;

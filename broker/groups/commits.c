@@ -1,5 +1,6 @@
 /* commits.c -- queues the commits and deletions of a group, and applies their outcomes. */
 #include "broker/groups/commits.h"
+#include "broker/groups/expiry.h"
 #include "broker/groups/lost_offsets.h"
 #include "broker/groups/state/queue.h"
 
@@ -278,7 +279,7 @@ static void drop_group(struct group_shard *shard, struct consumer_group *group)
     calls_fail(calls, sti_err_set(&err, STI_E_UNAVAILABLE, "the group was deleted"), -1, &err);
 }
 
-void group_apply_call(struct group_shard *shard, const struct sti_group_call *call, int64_t at,
+void group_apply_call(struct group_shard *shard, struct sti_group_call *call, int64_t at,
                       int64_t now_ms)
 {
     bool stored = at >= 0, serves = shard->base.state == COORDINATOR_SERVING;
@@ -310,14 +311,23 @@ void group_apply_call(struct group_shard *shard, const struct sti_group_call *ca
         }
 
         if (stored && at >= p->stored_at) { /* the later record wins, as in compaction */
+            struct group_topic *topic = group_find_topic(group, entry->topic);
+            group_losses_on_commit(shard, group, topic, entry, now_ms);
+
             if (group->kind == GROUP_QUEUE && group->has_shelves) {
                 group_queue_set(p, entry, at);
             } else {
                 group_set_offset(p, entry, at);
             }
             sti_metric_add(shard->broker->groups->commits, serves);
-            struct group_topic *topic = group_find_topic(group, entry->topic);
-            group->active_ms = topic->used_ms = now_ms;
+
+            /* The tombstones of an expiry are no use of the group. */
+            if (entry->offset >= 0 || group_call_state(call)->shard != NULL) {
+                group->active_ms = topic->used_ms = now_ms;
+                group_revive(group);
+                topic->expired = false;
+            }
+
             /* After a deletion, the start position of the next subscriber applies again. */
             topic->ready = topic->ready && entry->offset >= 0;
         }

@@ -39,7 +39,7 @@ void group_delete(struct group_shard *shard, struct consumer_group *group,
                   struct sti_group_call *call);
 /* Update the group after a commit or deletion has taken effect or has failed.
  * @param at  the offset of its batch in the log; -1: it has failed */
-void group_apply_call(struct group_shard *shard, const struct sti_group_call *call, int64_t at,
+void group_apply_call(struct group_shard *shard, struct sti_group_call *call, int64_t at,
                       int64_t now_ms);
 /* Return the error for the clients of a failed write.
  * @param leader  as with coordinator_check_serving */

@@ -16,6 +16,7 @@
 
 #include "broker/cluster/cluster.h"
 #include "broker/groups/commits.h"
+#include "broker/groups/expiry.h"
 #include "broker/groups/lost_offsets.h"
 #include "broker/groups/queue_groups.h"
 #include "broker/groups/requests.h"
@@ -397,7 +398,9 @@ void group_describe(struct group_shard *shard, struct sti_group_call *call)
         bool is_shown = group_topic_is_current(image, topic) &&
                         broker_is_authorized(shard->broker, call->request, STI_OP_DESCRIBE,
                                              STI_RESOURCE_TOPIC, topic->name);
-        if (!is_shown) {
+
+        /* A group that runs has no lag in a topic that it has left long ago. */
+        if (!is_shown || (group->member_count > 0 && group_topic_is_expired(group, topic))) {
             continue;
         }
 
@@ -517,7 +520,8 @@ static bool lag_fill(const struct listing *list, const struct consumer_group *gr
     info->lag_records = info->lag_ms = -1;
     for (uint32_t t = 0; t < group->topic_count; t++) {
         const struct group_topic *topic = group->topics[t];
-        if (only != NULL && strcmp(only, topic->name) != 0) {
+        if ((only != NULL && strcmp(only, topic->name) != 0) ||
+            group_topic_is_expired(group, topic)) {
             continue;
         }
 
@@ -548,7 +552,7 @@ static void list_add(struct listing *list, const struct consumer_group *group)
 {
     bool was_never_used =
         group->epoch == 0 && group->topic_count == 0 && group->kind == GROUP_SERVER_DRIVEN;
-    if (list->status != STI_OK || was_never_used) {
+    if (list->status != STI_OK || was_never_used || group_is_expired(group)) {
         return;
     }
 

@@ -1,6 +1,7 @@
 /* eviction.c -- removes members from groups of any kind. */
 #include "broker/groups/admission.h"
 
+#include "broker/groups/expiry.h"
 #include "broker/users/users.h"
 
 bool group_may_evict(struct group_shard *shard, uint32_t *removed)
@@ -44,6 +45,7 @@ void group_evict(struct group_shard *shard, struct consumer_group *group,
 
     if (group->member_count == 0) {
         group->active_ms = broker_clock_stamp(shard->broker);
+        group_revive(group);
     }
     group_mark_dirty(shard, group);
 }

@@ -40,6 +40,8 @@ void broker_groups_init(struct broker *broker, const void *options)
     plugin_queue_init(&groups->assignments);
     pthread_mutex_init(&groups->lags_mu, NULL);
     broker_periodic_task_init(&groups->polling, broker->host, group_reports_poll, groups);
+    pthread_mutex_init(&groups->losses.mu, NULL);
+    broker_periodic_task_init(&groups->losses.clearing, broker->host, group_losses_clear, groups);
     state_topic_init(&groups->coordinator.topic, broker, BROKER_OFFSETS_TOPIC,
                      (int32_t)conf->partitions, "offsets_in_memory");
     groups->entering = xcheck(sti_work_new());
@@ -65,6 +67,8 @@ void broker_groups_fini(struct broker *broker)
     plugin_queue_fini(&groups->assignments);
     fair_queue_fini(&groups->listing);
     broker_periodic_task_fini(&groups->polling);
+    broker_periodic_task_fini(&groups->losses.clearing);
+    pthread_mutex_destroy(&groups->losses.mu);
     group_reports_clear(groups);
     pthread_mutex_destroy(&groups->lags_mu);
 }
@@ -253,7 +257,8 @@ static void metrics_start(struct broker *broker)
                                     NULL, "Offsets committed by consumer groups");
     groups->skipped =
         broker_metric(broker, STI_METRIC_COUNTER, "streamit_group_records_skipped_total", NULL,
-                      "Records deleted before a consumer group had read them");
+                      "Records deleted before a group had read them. The tombstones that a group "
+                      "has missed in a partition count as one");
     groups->rebalance_us = host->histogram(
         host->ctx, "streamit_group_rebalance_seconds", NULL,
         "Duration of a rebalance, until every partition of the group had its member");
@@ -283,6 +288,7 @@ void broker_groups_drain(struct broker *broker)
 void broker_groups_stop(struct broker *broker)
 {
     broker->host->collector_remove(broker->host->ctx, &broker->groups->collector);
+    broker_periodic_task_stop(&broker->groups->losses.clearing);
     pool_unpublish(&broker->groups->state);
     pool_unpublish(&broker->groups->queries);
     pool_unpublish(&broker->groups->lookups);

@@ -28,7 +28,9 @@ static inline bool group_is_of_plugin(const char *name)
 struct broker_groups_conf {
     const char *assignment; /* name of the plugin instance; NULL: the only one */
     int64_t partitions;     /* partition count for a new offsets topic */
-    int64_t retention_ms;   /* how long an unused group keeps its offsets */
+    int64_t retention_ms;   /* after this time without use, offsets are expired */
+    bool keeps_expired;     /* see expiry.c */
+    bool keeps_failed;      /* see ../queues/jobs.c */
     int64_t session_timeout_ms, session_timeout_min_ms, session_timeout_max_ms;
     int64_t rebalance_timeout_ms;
     int64_t initial_delay_ms; /* of the first rebalance of a classic group */
@@ -52,6 +54,18 @@ struct group_assignors {
     struct group_assignor *all;
 };
 
+/* The losses that `streamit doctor` shows for a day. */
+enum group_loss { GROUP_LOST_JOBS, GROUP_LOST_BACKLOG, GROUP_LOST_TOMBSTONES, GROUP_LOSS_KINDS };
+
+struct group_losses {
+    pthread_mutex_t mu;
+    struct broker_periodic_task clearing;
+    struct {
+        uint64_t count;        /* of the reports since the condition was set */
+        uint64_t until_us;     /* when it is cleared */
+    } shown[GROUP_LOSS_KINDS]; /* @locks mu */
+};
+
 struct broker_groups {
     const struct broker_groups_conf *conf;
     struct group_assignors *_Atomic assignors;
@@ -73,15 +87,19 @@ struct broker_groups {
     struct list lags;    /* see lag.c. The entries of one client are adjacent. @locks lags_mu */
     struct list reports; /* the lags of other nodes: see cluster_lag.c. @locks lags_mu */
     struct broker_periodic_task polling; /* refreshes them, only on a node without partitions */
+    struct group_losses losses;
     struct sti_metric *rebalances, *commits, *skipped;
     struct sti_histogram *rebalance_us;
     /* Make this node, as a leader, forget all its state for a queue group, after a reset or a
      * deletion. No delivery uses that state after the return. Any thread; it does not block. */
     void (*drop_queue)(struct broker *broker, const char *group);
-    /* Make this node, if it leads the partition, load the state of a queue group and write its dead
-     * letters. `payer` is the client that is charged. Any thread; it does not block. */
+    /* Make this node, if it leads the partition, load the state of a queue group write its dead
+     * letters, and report the records that the log has lost. `payer` is the client that is charged. Any thread; it does not block. */
     void (*resume_queue)(struct broker *broker, const char *group, const uint8_t topic_id[16],
                          int32_t partition, const char *payer);
+    /* Count, log and show the records of a queue group that were deleted with their topic. */
+    void (*report_queue_deleted)(struct broker *broker, const char *group, const char *topic,
+                                 int64_t records);
 };
 
 /* The lifecycle of this folder: see struct broker_module in plugin.c. */
@@ -116,6 +134,10 @@ void broker_groups_serve_queue_store(struct broker *broker, struct sti_peer_inco
 void broker_groups_serve_queue_resume(struct broker *broker, struct sti_peer_incoming *incoming);
 /* Confirm a change of a queue group (broadcast.h): the peer method "queue_change". */
 void broker_groups_serve_broadcast(struct broker *broker, struct sti_peer_incoming *incoming);
+/* Set the condition of a loss for a day. Its detail has the names, `what`, and how
+ * many such reports there were. Any thread, without a lock. */
+void broker_groups_show_loss(struct broker *broker, enum group_loss kind, const char *what,
+                             const char *group, const char *topic);
 /* Register the metrics and, in a cluster, start the maintenance of the offsets topic. */
 void broker_groups_start(struct broker *broker);
 /* Unload all shards. Waiting and later calls fail with STI_E_UNAVAILABLE. */

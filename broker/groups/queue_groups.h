@@ -50,6 +50,12 @@ int group_queue_delete_offsets(struct group_shard *shard, struct sti_group_call 
  * call. */
 void group_queue_drop(struct group_shard *shard, struct sti_group_call *call);
 
+/* ---- queue_resume.c ---- */
+
+/* Have the leader of a partition load the state of a queue. It may fail without notice. */
+void group_queue_remind(struct broker *broker, const struct consumer_group *group,
+                        struct group_topic *topic, int32_t partition, int32_t leader);
+
 /* ---- kind_queue.c ---- */
 
 /* Run the heartbeat of a worker. After STI_OK it has completed or waits.

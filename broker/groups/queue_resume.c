@@ -3,6 +3,7 @@
  * After a restart or an election, only the coordinator has the state of a queue. So it reminds the
  * leader of each partition whose stored state has unwritten dead letters. A leader that has loaded
  * the state ignores that. Reminders are repeated, so their failures need no handling.
+ * lag/losses.c sends them too, so that the leader reports deleted records.
  *
  * The peer method "queue_resume" takes a QueueStoreRequest without a state. Its response is empty.
  */
@@ -39,8 +40,8 @@ static void on_response(struct sti_peer_call *call, int status, const struct sti
     free(call);
 }
 
-static void remind(struct broker *broker, const struct consumer_group *group,
-                   struct group_topic *topic, int32_t partition, int32_t leader)
+void group_queue_remind(struct broker *broker, const struct consumer_group *group,
+                        struct group_topic *topic, int32_t partition, int32_t leader)
 {
     const char *payer = group_charged_client(&topic->partitions[partition].charge);
     if (!broker->clustered || leader == broker->host->node->node_id) {
@@ -77,7 +78,7 @@ static void resume_topic(struct broker *broker, const struct catalog_image *imag
     for (int32_t i = 0; i < topic->count && i < catalog->partition_count; i++) {
         int32_t leader = catalog->partitions[i].leader;
         if (leader >= 0 && group_queue_count(&topic->partitions[i], 0).dead_waiting > 0) {
-            remind(broker, group, topic, i, leader);
+            group_queue_remind(broker, group, topic, i, leader);
         }
     }
 }

@@ -15,6 +15,7 @@ static void delete_topic(struct group_shard *shard, struct consumer_group *group
     sti_log(shard->broker->host, STI_LOG_INFO, "group_topic_deleted",
             "a topic was deleted, and with it the offsets of the group",
             STI_F_STR("group", group->name), STI_F_STR("topic", topic->name));
+    group_losses_on_deletion(shard, group, topic);
     uint64_t commits = group_txn_cancel(group); /* or offsets could follow their tombstones */
     group_delete_offsets(shard, group, topic, topic->charge.account);
 

@@ -121,6 +121,7 @@ struct group_shard {
     uint64_t cancels_us; /* no search for cancelled polls begins before this time */
     uint64_t expire_us;  /* time of the next search for expired groups and lost permissions */
     uint64_t resume_us;  /* the time of the next search for unwritten dead letters */
+    bool has_expired;    /* the last search has kept expired offsets */
     bool denied_left;    /* the last tick has not removed all members without rights */
     bool was_loaded;     /* a load has succeeded since the node started */
     uint64_t evict_us;   /* when group_evict_transactions next looks for old transactions */

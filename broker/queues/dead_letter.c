@@ -208,6 +208,20 @@ static int letters_add_bare(struct job *job, int64_t end, const char *missing)
     return rc;
 }
 
+/* Add a dead letter with only headers for job->next, and tell the caller to keep that record. */
+static int letter_add_oversized(struct job *job)
+{
+    struct queue_dead_letters *call = job->call;
+    int64_t offset = job->next;
+
+    int rc = letters_add_bare(job, offset + 1, TOO_LARGE);
+    if (job->next > offset) {
+        call->oversized[call->oversized_count++] = offset;
+        job->full = job->full || call->oversized_count == QUEUE_OVERSIZED_MAX;
+    }
+    return rc;
+}
+
 /* Add the dead letters for one stored batch, whose offsets are below `end`.
  * @return also STI_E_MESSAGE_TOO_LARGE: it needs a turn in the queue for large batches */
 static int batch_copy(struct job *job, const struct sti_slice *slices, size_t count, int64_t end)
@@ -235,7 +249,7 @@ static int batch_copy(struct job *job, const struct sti_slice *slices, size_t co
             rc = letter_add(job, &record, NULL);
         }
         if (rc == STI_E_MESSAGE_TOO_LARGE) {
-            rc = letters_add_bare(job, record.offset + 1, TOO_LARGE);
+            rc = letter_add_oversized(job);
         }
     }
 
@@ -398,6 +412,7 @@ static void job_start(struct job *job)
     job->range = 0;
     job->next = call->ranges[0].first;
     job->full = false;
+    call->oversized_count = 0;
 
     if (!job->copies) {
         build_enqueue(job, &broker->fair_queues.cpu);
@@ -509,7 +524,7 @@ void queue_dead_letters_write(struct broker *broker, struct queue_dead_letters *
 
     group_config_get(image, call->group, &config);
     call->end = call->ranges[0].first;
-    call->written = call->dropped = 0;
+    call->written = call->dropped = call->oversized_count = 0;
     sti_err_clear(&call->err);
 
     /* A group without a dead-letter topic only counts the records. */

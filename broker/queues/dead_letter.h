@@ -6,6 +6,8 @@
 #include "broker/groups/queue_store.h"
 #include "streamit/peer.h"
 
+enum { QUEUE_OVERSIZED_MAX = 16 };
+
 /* Caller's memory until `done`, with all that it points to. */
 struct queue_dead_letters {
     const char *group;
@@ -18,8 +20,10 @@ struct queue_dead_letters {
     /* Results. One call writes at most one batch. With STI_OK, the offsets of `ranges` below `end`
      * are finished, and there is at least one. With an error, repeat the call after a pause. */
     int64_t end;
-    uint32_t written; /* dead letters that have acks=quorum */
-    uint32_t dropped; /* records without one, because the group has no dead-letter topic */
+    uint32_t written;         /* dead letters that have acks=quorum */
+    uint32_t dropped;         /* records without one, because the group has no dead-letter topic */
+    uint32_t oversized_count; /* the records that were too large to be copied, ascending */
+    int64_t oversized[QUEUE_OVERSIZED_MAX];
     int status;
     struct sti_err err; /* says what an operator must change */
     void (*done)(struct queue_dead_letters *call);

@@ -120,8 +120,11 @@ struct queue_active_state {
     struct list letter_payers;  /* of struct queue_payer, the next one first */
     const struct sti_queue_session *reading; /* it waits for a read of this partition; or NULL */
     uint64_t reading_until_us;               /* other sessions do not read before this time */
-    uint32_t dead_reported;                  /* its part of QUEUE_DEAD_LETTERS_WAITING */
-    int load_status;                         /* of the last load */
+    /* The failed records below `search_from` were searched for in the log, when that was compacted
+     * up to `compacted_end`. */
+    int64_t compacted_end, search_from;
+    uint32_t dead_reported; /* its part of QUEUE_DEAD_LETTERS_WAITING */
+    int load_status;        /* of the last load */
     bool reloads; /* its stored state has dead letters, so it loads even without workers */
     bool dormant; /* a load has failed, and no call has needed the state since then */
     bool failing; /* it counts in queues->failing */
@@ -330,6 +333,15 @@ void queue_ack_begin(struct queue_pending_ack *pending);
 /* Respond to them with the status in their result, or with the error of a view. */
 void queue_ack_end(struct queue_pending_ack *pending);
 void queue_ack_fail(struct queue_pending_ack *pending, const struct queue_view *view);
+
+/* ---- compacted.c */
+
+/* Search a log for the offsets of ascending ranges, until the turn is over. It waits for the disk.
+ * A record that cannot be read counts as present. @thread executor
+ * @param missing  gets a struct group_queue_range for each run of offsets that have no record
+ * @return the offset after the last one that was searched for; -1 if the log must be read later */
+int64_t queue_find_compacted(struct broker_partition *part, const struct group_queue_range *ranges,
+                             uint32_t count, struct buffer *missing);
 
 /* ---- jobs.c */
 

@@ -1,5 +1,8 @@
 /* jobs.c -- what a queue does outside its strand: loads and writes of its state, and dead letters.
  *
+ * The runner of loads also reads the log: for its leader epochs, and for failed records that
+ * compaction has removed.
+ *
  * Each of the three has a runner, with one job at a time. A job takes all work that has gathered.
  * After a failure the runner pauses, twice as long each time. Locks stay meanwhile, so workers do
  * not notice a new coordinator. The jobs of a group in each runner are limited too.
@@ -14,11 +17,12 @@ enum {
     PAUSE_MIN_US = 10000,
     PAUSE_SHORT_US = 160000, /* the longest pause during the first QUICK_RETRIES */
     PAUSE_MAX_US = 2000000,
-    QUICK_RETRIES = 24, /* they last longer than a failover */
-    QUIET_FAILURES = 8, /* a failure is reported only after this many */
-    LETTERS_MAX = 4096, /* records in one job */
-    SMALL_RANGES = 64,  /* a larger state is paced: see pace_writes */
-    RANGES_PER_US = 2,  /* about 6 MB/s, far less than compaction can remove */
+    QUICK_RETRIES = 24,  /* they last longer than a failover */
+    QUIET_FAILURES = 8,  /* a failure is reported only after this many */
+    LETTERS_MAX = 4096,  /* records in one job */
+    SEARCHED_MAX = 1024, /* likewise, for a search in a compacted log */
+    SMALL_RANGES = 64,   /* a larger state is paced: see pace_writes */
+    RANGES_PER_US = 2,   /* about 6 MB/s, far less than compaction can remove */
     BURST_US = 100000
 };
 
@@ -43,6 +47,10 @@ struct queue_job {
             struct fair_task fair_task;
             struct sti_err err;
         } epochs;
+        struct {
+            struct fair_task fair_task;
+            int64_t end; /* the result of queue_find_compacted, whose ranges go to `shelf` */
+        } search;
     };
 };
 
@@ -231,6 +239,75 @@ static void epochs_start(struct queue_job *job)
     fair_queue_enter(&job->queue->group->broker->fair_queues.reads, &job->epochs.fair_task);
 }
 
+/* ---- failed records in a compacted log ------------------------------------------------------- */
+
+/* True if compaction may have removed a failed record of a ready queue since the last search. */
+static bool needs_search(struct queue_partition *queue)
+{
+    struct queue_active_state *active_state = queue->active_state;
+    if (active_state->records.in_state[QUEUE_FAILED] == 0) {
+        return false;
+    }
+
+    /* A search that has begun ends first, so that frequent compactions cannot starve it. */
+    if (active_state->search_from >= active_state->compacted_end) {
+        int64_t end = broker_partition_snapshot(queue->part).compacted.end;
+        active_state->search_from = end == active_state->compacted_end ? end : 0;
+        active_state->compacted_end = end;
+    }
+    return active_state->search_from < active_state->compacted_end;
+}
+
+/* @thread executor, in a turn that may wait for the disk */
+static void search_run(struct sti_task *task)
+{
+    struct queue_job *job = STI_CONTAINER_OF(task, struct queue_job, search.fair_task.task);
+    struct broker_partition *part = job->queue->part;
+    uint32_t count;
+    const struct group_queue_range *ranges = ranges_of(job, &count);
+
+    job->search.end =
+        count == 0 ? INT64_MAX : queue_find_compacted(part, ranges, count, &job->shelf);
+    fair_queue_leave(&part->broker->fair_queues.reads, job->search.fair_task.client_key);
+    queue_post(job->queue->group, &job->task);
+}
+
+static bool search_apply(struct queue_job *job)
+{
+    struct queue_partition *queue = job->queue;
+    const struct group_queue_range *missing = (const void *)job->shelf.data;
+    size_t count = job->shelf.len / sizeof *missing;
+    uint64_t deleted = 0;
+
+    if (job->search.end < 0 || job->ranges.failed || job->shelf.failed) {
+        return false;
+    }
+
+    for (size_t i = 0; i < count; i++) {
+        deleted += queue_records_finish_failed(&queue->active_state->records, missing[i].first,
+                                               missing[i].last);
+    }
+    if (deleted > 0) {
+        queue_report_loss(queue, QUEUE_DELETED, deleted, missing[count - 1].last);
+        queue_changed(queue);
+    }
+
+    queue->active_state->search_from = job->search.end;
+    return true;
+}
+
+static void search_start(struct queue_job *job)
+{
+    const struct queue_active_state *active_state = job->queue->active_state;
+
+    queue_records_list_failed(&active_state->records, active_state->search_from,
+                              active_state->compacted_end - 1, SEARCHED_MAX, &job->ranges);
+    job->search.fair_task.task.run = search_run;
+    job->search.fair_task.client_key = client_key_of(&job->payer->request);
+    job_charge(job);
+    fair_queue_enter(&job->queue->group->broker->fair_queues.reads, &job->search.fair_task);
+}
+
 /* ---- dead letters ---------------------------------------------------------------------------- */
 
 /* @thread any */
@@ -240,19 +317,37 @@ static void letters_done(struct queue_dead_letters *call)
     queue_post(job->queue->group, &job->task);
 }
 
-/* End the records of a successful job. Without a dead-letter topic, only a worker's reject drops a
- * record: an outage can use up its deliveries. @return the number of the records that are kept */
+/* True if a queue has room for failed records that it need not keep. At the limits on their number
+ * and memory it delivers no new records, and workers that reject many jobs must not stop it. */
+static bool has_spare_room(const struct queue_active_state *active_state)
+{
+    const struct pool_account *account = active_state->records_account;
+    return active_state->records.in_state[QUEUE_FAILED] < GROUP_QUEUE_RANGES_MAX / 2 &&
+           (account == NULL || !pool_is_crowded(account));
+}
+
+/* End the records of a successful job. Those without a dead letter become failed, and so do those
+ * that were too large to be copied. A record whose deliveries are used up is kept even without spare
+ * room, because an outage can do that to any job.
+ * @return the number of the records without a dead letter that are kept */
 static uint32_t letters_end_records(struct queue_partition *queue,
                                     const struct queue_dead_letters *call)
 {
     struct queue_records *records = &queue->active_state->records;
-    bool keeps = call->dropped > 0;
+    bool keeps = call->dropped + call->oversized_count > 0 &&
+                 queue->group->broker->groups->conf->keeps_failed;
+    bool has_room = keeps && has_spare_room(queue->active_state);
     int64_t last_kept = -1, last_finished = -1;
-    uint32_t kept = 0;
+    uint32_t kept = 0, oversized = 0;
+
+    for (uint32_t i = 0; has_room && i < call->oversized_count; i++) {
+        last_kept = call->oversized[i];
+        oversized += queue_records_fail_dead(records, last_kept, last_kept);
+    }
 
     for (uint32_t i = 0; i < call->range_count && call->ranges[i].first < call->end; i++) {
         const struct group_queue_range *range = &call->ranges[i];
-        if (keeps && range->fate == GROUP_QUEUE_EXHAUSTED) {
+        if (keeps && call->dropped > 0 && (has_room || range->fate == GROUP_QUEUE_EXHAUSTED)) {
             last_kept = range->last;
             kept += queue_records_fail_dead(records, range->first, last_kept);
         } else {
@@ -261,8 +356,8 @@ static uint32_t letters_end_records(struct queue_partition *queue,
         }
     }
 
-    if (kept > 0) {
-        queue_report_loss(queue, QUEUE_GIVEN_UP, kept, last_kept);
+    if (kept + oversized > 0) {
+        queue_report_loss(queue, QUEUE_GIVEN_UP, kept + oversized, last_kept);
     }
     if (call->dropped > kept) {
         queue_report_loss(queue, QUEUE_DROPPED, call->dropped - kept, last_finished);
@@ -362,7 +457,7 @@ static void job_end(struct sti_task *task)
         runner->failures = 0;
     } else {
         runner_pause(runner, group->now_us);
-        if (job->kind == QUEUE_LOADS) {
+        if (job->kind == QUEUE_LOADS && job->queue->phase != QUEUE_READY) {
             dismiss_idle_waiters(job->queue);
         }
     }
@@ -413,6 +508,9 @@ static void job_start(struct queue_partition *queue, enum queue_runner_kind kind
     } else if (queue->phase == QUEUE_UNLOADED) {
         job->apply = load_apply;
         store_start(job, GROUP_QUEUE_LOAD);
+    } else if (queue->phase == QUEUE_READY) {
+        job->apply = search_apply;
+        search_start(job);
     } else {
         job->apply = epochs_apply;
         epochs_start(job);
@@ -454,7 +552,8 @@ uint64_t queue_jobs_start(struct queue_partition *queue, bool serves)
     bool is_used =
         is_fetched || !list_is_empty(&active_state->pending_acks) || active_state->reloads;
 
-    uint64_t load_us = runner_run(queue, QUEUE_LOADS, serves && !ready && is_used);
+    uint64_t load_us =
+        runner_run(queue, QUEUE_LOADS, serves && (ready ? needs_search(queue) : is_used));
     uint64_t write_us =
         runner_run(queue, QUEUE_WRITES, active_state->stored < active_state->changes);
     uint64_t letters_us = runner_run(

@@ -37,12 +37,11 @@ static const struct {
          "Locks that have timed out or ended with their session, by queue group"},
     [QUEUE_DEAD_LETTERS] = {"streamit_queue_dead_letters_total",
                             "Dead letters written, by queue group"},
-    [QUEUE_FAILED_RECORDS] =
-        {"streamit_queue_failed_records_total",
-         "Records kept for `streamit group retry` after their last delivery, by queue group"},
+    [QUEUE_FAILED_RECORDS] = {"streamit_queue_failed_records_total",
+                              "Records kept for `streamit group retry`, by queue group"},
     [QUEUE_DROPPED_RECORDS] =
         {"streamit_queue_dropped_records_total",
-         "Rejected records dropped because their queue group has no dead-letter topic"},
+         "Records given up with no dead letter that are not kept as failed, by queue group"},
     [QUEUE_DELETED_RECORDS] =
         {"streamit_queue_deleted_records_total",
          "Offsets deleted from the log before their queue group had finished them"},
@@ -59,8 +58,8 @@ static const struct {
     const char *event, *message;
 } loss_reports[QUEUE_LOSS_KINDS] = {
     [QUEUE_GIVEN_UP] = {QUEUE_FAILED_RECORDS, "queue_records_failed",
-                        "records have used up their deliveries: `streamit group failed` lists "
-                        "them, and `streamit group retry` delivers them again"},
+                        "records were rejected, or have used up their deliveries: `streamit group "
+                        "failed` lists them, and `streamit group retry` delivers them again"},
     [QUEUE_DROPPED] = {QUEUE_DROPPED_RECORDS, "queue_records_dropped",
                        "dropped records that needed a dead letter: set "
                        "errors.deadletterqueue.topic.name to keep such records"},
@@ -170,6 +169,30 @@ void queue_report_loss(struct queue_partition *queue, enum queue_loss_kind kind,
     queue_timer_set(group, &group->timer, queue_log_losses(group));
 }
 
+static void show_deleted(struct broker *broker, const char *group, const char *topic,
+                         uint64_t records)
+{
+    char what[80];
+    (void)snprintf(what, sizeof what, "%llu failed or unfinished %s deleted",
+                   (unsigned long long)records, records == 1 ? "record was" : "records were");
+    broker_groups_show_loss(broker, GROUP_LOST_JOBS, what, group, topic);
+}
+
+void broker_queues_report_deleted(struct broker *broker, const char *name, const char *topic,
+                                  int64_t records)
+{
+    pthread_mutex_lock(&broker->queues->mu);
+    struct queue_series *series = queue_series_acquire(broker->queues, name);
+    atomic_fetch_add(&series->values[QUEUE_DELETED_RECORDS], records);
+    queue_series_release(series);
+    pthread_mutex_unlock(&broker->queues->mu);
+
+    sti_log(broker->host, STI_LOG_WARN | STI_LOG_EVERY, loss_reports[QUEUE_DELETED].event,
+            "a topic was deleted with records that the queue group had not finished",
+            STI_F_STR("group", name), STI_F_INT("records", records), STI_F_STR("topic", topic));
+    show_deleted(broker, name, topic, (uint64_t)records);
+}
+
 uint64_t queue_log_losses(struct queue_group *group)
 {
     uint64_t next_us = BROKER_NEVER;
@@ -182,6 +205,9 @@ uint64_t queue_log_losses(struct queue_group *group)
                     STI_F_UINT("records", loss->records), STI_F_STR("topic", loss->topic),
                     STI_F_INT("partition", loss->partition),
                     STI_F_INT("last_offset", loss->offset));
+            if (kind == QUEUE_DELETED) {
+                show_deleted(group->broker, group->name, loss->topic, loss->records);
+            }
             loss->records = 0;
             loss->quiet_until_us = group->now_us + LOSS_QUIET_US;
         }

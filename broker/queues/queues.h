@@ -33,6 +33,9 @@ void broker_queues_drop(struct broker *broker, const char *name);
 /* Implements `resume_queue` of struct broker_groups. */
 void broker_queues_resume(struct broker *broker, const char *name, const uint8_t topic_id[16],
                           int32_t partition, const char *payer);
+/* Implements `report_queue_deleted` of struct broker_groups. */
+void broker_queues_report_deleted(struct broker *broker, const char *name, const char *topic,
+                                  int64_t records);
 /* Implements `reader_changed` of struct broker_partitions_callbacks, for a reader without a fetch
  * result. */
 void broker_queues_on_change(struct broker_reader *reader);

@@ -531,6 +531,25 @@ uint32_t queue_records_trim_failed(struct queue_records *records, int64_t log_st
     return finish(records, first, log_start - 1, QUEUE_FAILED);
 }
 
+void queue_records_list_failed(const struct queue_records *records, int64_t first, int64_t last,
+                               uint32_t max, struct buffer *ranges)
+{
+    QUEUE_FOR_RANGE (record, records, first, last) {
+        if (max == 0) {
+            break;
+        }
+        if (record->state == QUEUE_FAILED) {
+            ranges_add(ranges, record);
+            max--;
+        }
+    }
+}
+
+uint32_t queue_records_finish_failed(struct queue_records *records, int64_t first, int64_t last)
+{
+    return finish(records, first, last, QUEUE_FAILED);
+}
+
 static void skip_shelved(struct queue_records *records)
 {
     while (records->live_from < records->count && records->entries[records->live_from].shelved) {

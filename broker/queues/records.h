@@ -6,8 +6,8 @@
  *       +------------- WAITING --it was rejected, or the count is at its limit-------+
  *
  * A record is WAITING until its count is stored and its backoff has passed. So a failover loses at
- * most the count of the current delivery. Without a dead-letter topic, a DEAD record whose count is
- * at its limit becomes FAILED. An operator makes it AVAILABLE or FINISHED.
+ * most the count of the current delivery. Without a dead-letter topic, or if it is too large for
+ * that, a DEAD record becomes FAILED. An operator makes it AVAILABLE or FINISHED.
  *
  * Each unfinished or failed record has one entry in a sorted array. Nothing here reads a clock, takes a lock
  * or does I/O. The caller provides the array, so an acknowledgement cannot fail for lack of memory.
@@ -144,6 +144,11 @@ uint32_t queue_records_fail_dead(struct queue_records *records, int64_t first, i
 void queue_records_handle_failed(struct queue_records *records, struct sti_queue_failed *failed);
 /* Finish the failed records below the start of the log. @return their number */
 uint32_t queue_records_trim_failed(struct queue_records *records, int64_t log_start);
+/* List the first `max` failed records from `first` to `last`. */
+void queue_records_list_failed(const struct queue_records *records, int64_t first, int64_t last,
+                               uint32_t max, struct buffer *ranges);
+/* Finish the failed records of a range. @return their number */
+uint32_t queue_records_finish_failed(struct queue_records *records, int64_t first, int64_t last);
 /* List the unfinished records for a write, and the failed ones that are not shelved.
  * @param shelf  gets all failed records if the write must replace the shelf */
 void queue_records_snapshot(struct queue_records *records, struct buffer *ranges,

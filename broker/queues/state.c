@@ -290,6 +290,7 @@ void queue_unload(struct queue_partition *queue, const struct queue_view *view)
     /* Unwritten changes are dropped: their acknowledgements have failed above. */
     active_state->stored = active_state->changes;
     active_state->load_status = STI_OK;
+    active_state->compacted_end = active_state->search_from = 0;
     active_state->reloads =
         view == NULL && (active_state->reloads || active_state->records.in_state[QUEUE_DEAD] > 0);
     queue_forget_records(queue);

@@ -55,6 +55,7 @@ target_link_libraries(test_broker_queue_delivery PRIVATE broker_group_fixture br
 target_link_options(test_broker_queue_delivery PRIVATE "LINKER:--wrap=group_queue_store")
 
 streamit_unit_test(test_broker_lost_offsets test_lost_offsets.c LINK broker_group_fixture broker_transaction_fixture broker_fixture streamit_virtual_host)
+streamit_unit_test(test_broker_losses test_losses.c LINK storage_memory_tested streamit_engine_tested broker_group_fixture broker_fixture streamit_virtual_host)
 streamit_unit_test(test_broker_slow_plugins test_slow_plugins.c LINK broker_group_fixture broker_fixture streamit_virtual_host)
 streamit_unit_test(test_broker_clients test_clients.c LINK broker_group_fixture broker_fixture streamit_virtual_host)
 target_link_options(test_broker_clients PRIVATE "LINKER:--wrap=broker_query_send")

@@ -34,6 +34,7 @@ static void prepare(struct fixture *fix)
 {
     FAKE_SET(fix->fs, segment_batches, 1);
     fix->conf.defaults.retention_ms = HOUR_MS;
+    fix->conf.groups.keeps_expired = false; /* so that an offset shows when it expires */
     fix->conf.partitions.retention_check_interval_ms = MINUTE_MS;
     fix_restart(fix);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);

@@ -536,6 +536,7 @@ static void members_of_another_protocol_type_keep_their_offsets(void **state)
     assert_int_equal(call(fix, &a, STI_CLASSIC_SYNC), STI_OK);
     assert_int_equal(commit_as(fix, &a, a.call.generation), STI_OK);
 
+    fix->conf.groups.keeps_expired = false;
     fix->conf.groups.retention_ms = 2000;
     beat(fix, &a, 6, STI_OK);
     assert_int_equal(committed(fix, 0), 5);

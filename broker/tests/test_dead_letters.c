@@ -22,7 +22,7 @@ static void set(struct fixture *fix, const struct sti_request *client, const cha
     assert_int_equal(settings_run(fix, &s), STI_OK);
 }
 
-/* Start a standalone node on which Eve has set up dead letters with copies. */
+/* Start a standalone node on which Eve has set up dead letters. */
 static struct fixture *start(void **state, const char *message_bytes_max)
 {
     struct fixture *fix = *state;
@@ -32,7 +32,6 @@ static struct fixture *start(void **state, const char *message_bytes_max)
     assert_int_equal(fix_create(fix, "dead", 1, "max.message.bytes", message_bytes_max), STI_OK);
 
     set(fix, &eve, DEAD_TOPIC, "dead");
-    set(fix, &eve, COPIES, "true");
     return fix;
 }
 
@@ -157,7 +156,7 @@ static void test_ranges(void **state)
     assert_string_equal(letter(fix, 1), "c 10 t 0 2 g 3 " REJECTED);
     assert_string_equal(letter(fix, 2), "b 30 t 0 5 g 7 share.delivery.count.limit was reached");
 
-    set(fix, &eve, COPIES, NULL);
+    set(fix, &eve, COPIES, "false");
     assert_int_equal(reject(fix, 0, 4999), STI_OK);
     assert_int_equal(call.end, 1000);
     assert_string_equal(letter(fix, 1002), "- 0 t 0 999 g 1 " REJECTED);
@@ -230,6 +229,7 @@ static void test_sizes(void **state)
     produce(fix, STI_CODEC_NONE, 1, 900);
     produce(fix, STI_CODEC_LZ4, 12, 1500000); /* it needs the queue for large batches */
     reject_all(fix, 0, 2);
+    assert_true(call.oversized_count == 1 && call.oversized[0] == 2);
     assert_string_equal(letter(fix, 1), "b 500 t 0 1 g 1 " REJECTED);
     assert_says(letter(fix, 2), "- 0 t 0 2 g 1 " NOT_COPIED "exceeds max.message.bytes");
     assert_int_equal(fix_alter(fix, "dead", -1, "max.message.bytes", "4M"), STI_OK);
@@ -449,6 +449,7 @@ static struct fixture *start_cluster(void **state)
     assert_int_equal(topic_call_run(fix, fix->vt->create_topic, &t), STI_OK);
 
     commit_setting(fix, DEAD_TOPIC, "dead");
+    commit_setting(fix, COPIES, "false");
     for (int i = 0; i < FIX_PATIENCE_S * 1000 && reject(fix, 0, 0) == STI_E_UNAVAILABLE; i++) {
         nanosleep(&moment, NULL); /* until the node is dialed */
     }

@@ -418,6 +418,7 @@ static void test_the_offsets_of_a_plugin_never_expire(void **state)
     device_close(a);
     assert_int_equal(commit(fix, NULL, 0, 1), STI_OK);
 
+    fix->conf.groups.keeps_expired = false;
     fix->conf.groups.retention_ms = 1000;
     virtual_host_run(vh, 10000000);
     assert_int_equal(committed(fix, 0), -1);

@@ -65,9 +65,9 @@ static void assert_config(struct group_config c, const char *expected)
 static void test_every_setting_is_stored(void **state)
 {
     static const char *const values[GROUP_SETTING_COUNT] = {
-        "9s",     "1m",  "True",  "dead", "latest", "1", "1s", "read_committed",
+        "9s",     "1m",  "False", "dead", "latest", "1", "1s", "read_committed",
         "100000", "100", "FALSE", "1m",   "2000"};
-    static const char defaults[] = "0 [] 1 5 5000 10000 30000 1 1000 45000";
+    static const char defaults[] = "1 [] 1 5 5000 10000 30000 1 1000 45000";
     struct fixture *fix = *state;
 
     fix_start(fix);
@@ -79,7 +79,7 @@ static void test_every_setting_is_stored(void **state)
     }
 
     for (int round = 0; round < 3; round++) { /* then from the log, and from a snapshot */
-        assert_config(config_of(fix, "g"), "1 [dead] 0 1 1000 100000 100 0 60000 2000");
+        assert_config(config_of(fix, "g"), "0 [dead] 0 1 1000 100000 100 0 60000 2000");
         assert_config(config_of(fix, "h"), defaults);
         assert_string_equal(config_of(fix, "g").dead_letter_principal, "User:eve");
         assert_string_equal(

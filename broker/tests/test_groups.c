@@ -550,6 +550,7 @@ static void offsets_expire_when_nobody_has_used_them(void **state)
 
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(commit(fix, NULL, 0, 1), STI_OK);
+    fix->conf.groups.keeps_expired = false;
     fix->conf.groups.retention_ms = 1;
     virtual_host_run(vh, 2 * TICK_US); /* the first tick only refreshes the new group */
     assert_int_equal(committed(fix, 0), -1);
@@ -728,6 +729,7 @@ static void the_offsets_of_a_topic_that_was_left_are_deleted(void **state)
     assert_int_equal(start_offset(fix, "t", 1, "t", 0), 10); /* "latest" applies again */
 
     /* The new offset expires, but not that of the idle topic which the member reads. */
+    fix->conf.groups.keeps_expired = false;
     fix->conf.groups.retention_ms = 10000;
     virtual_host_run(vh, 5 * TICK_US);
     assert_int_equal(committed(fix, 0), 10);

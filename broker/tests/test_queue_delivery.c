@@ -804,6 +804,7 @@ static void the_log_has_the_sum_of_all_drops(void **state)
 {
     (void)state;
 
+    fix->conf.groups.keeps_failed = false;
     queue_set(fix, "share.delivery.count.limit", "1");
     put(1, 20);
     TAKE(&a, 20, "0-19");
@@ -815,10 +816,10 @@ static void the_log_has_the_sum_of_all_drops(void **state)
     close_both();
     run_ms(11000);
     assert_true(list_is_empty(&node()->queues->groups));
-    assert_true(seen.lost == 20 && seen.loss_lines == 3);
+    assert_true(seen.lost == 20 && seen.loss_lines == 2);
 
-    METRIC("dropped_records_total", 19);
-    METRIC("failed_records_total", 1);
+    METRIC("dropped_records_total", 20);
+    METRIC("failed_records_total", 0);
     open_both();
     TAKE(&a, 1, "");
 }
@@ -969,8 +970,8 @@ static void fail_five_of_seven(void)
     put(7, 1);
     TAKE(&a, 7, "0-6");
     ACK(&a, ACCEPT, 2, 2);
-    ACK(&a, REJECT, 5, 5);
-    ACK(&a, RELEASE, 0, 1);
+    ACK(&a, ACCEPT, 5, 5);
+    ACK(&a, REJECT, 0, 1);
     ACK(&a, RELEASE, 3, 4);
     run_ms(31000); /* the last lock expires */
 }
@@ -1052,6 +1053,48 @@ static void only_a_full_state_of_failed_records_stops_deliveries(void **state)
     fix_role(fix, "t", 0, 1, 1);
     FAILED(DISCARD, 0, 1, "2: 0-1");
     TAKE(&a, POLL, "100000-100001");
+}
+
+static void rejected_records_do_not_stop_deliveries(void **state)
+{
+    (void)state;
+    enum { POLL = 10000, ALL = GROUP_QUEUE_RANGES_MAX + POLL };
+    put(ALL / 1000, 1000);
+
+    for (int64_t next = 0; next < ALL; next += a.records) {
+        (void)worker_take(&a, POLL);
+        uint32_t records = a.records;
+        assert_in_range(records, 1, POLL);
+        ACK(&a, REJECT, next, next + records - 1);
+        run_ms(50);
+        a.records = records;
+    }
+
+    int64_t failed = queue_metric(fix, "g", "failed_records_total");
+    assert_in_range(failed, GROUP_QUEUE_RANGES_MAX / 2, GROUP_QUEUE_RANGES_MAX / 2 + POLL);
+    METRIC("dropped_records_total", ALL - failed);
+}
+
+static void a_record_that_is_too_large_for_its_dead_letter_is_kept(void **state)
+{
+    (void)state;
+    struct produce_call p;
+
+    assert_int_equal(fix_create(fix, "dead", 1, "max.message.bytes", "1k"), STI_OK);
+    queue_set(fix, "errors.deadletterqueue.topic.name", "dead");
+    put(1, 1);
+    produce_init(&p, STI_ACKS_QUORUM);
+    produce_add(&p, "t", 0, 20, 2000, sti_now_ms(&fix->host));
+    produce_send(fix, &p);
+    produce_wait(&p);
+    produce_fini(&p);
+    put(1, 1);
+
+    TAKE(&a, 22, "0-21");
+    ACK(&a, REJECT, 0, 21);
+    run_ms(1000);
+    METRIC("dead_letters_total", 22);
+    FAILED(LIST, 0, INT64_MAX, "20: 1-20");
 }
 
 /* Fail every second one of `count` new records, and accept the others. */
@@ -1316,6 +1359,8 @@ int main(void)
         QUEUE_TEST(failed_records_do_not_enlarge_other_writes),
         QUEUE_TEST(a_deleted_failed_record_is_reported),
         QUEUE_TEST(only_a_full_state_of_failed_records_stops_deliveries),
+        QUEUE_TEST(rejected_records_do_not_stop_deliveries),
+        QUEUE_TEST(a_record_that_is_too_large_for_its_dead_letter_is_kept),
         QUEUE_TEST(an_idle_session_repeats_no_load),
         QUEUE_TEST(each_worker_pays_for_its_dead_letters),
         QUEUE_TEST(a_new_leader_needs_no_worker_for_dead_letters),

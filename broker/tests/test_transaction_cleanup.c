@@ -343,6 +343,7 @@ static void test_small_steps_of_the_clock_stop_no_expiry(void **state)
     assert_true(step_clock(fix, -50));
     assert_true(step_clock(fix, 50));
 
+    fix->conf.groups.keeps_expired = false;
     fix->conf.groups.retention_ms = 1000;
     fix->conf.transactions.expiration_ms = 1000;
     assert_true(step_clock(fix, 2));

@@ -251,6 +251,7 @@ static void reset_deletion_and_expiry_wait(void **state)
     struct producer p = start(fix, "a", 0);
     struct offsets o;
 
+    fix->conf.groups.keeps_expired = false;
     fix->conf.groups.retention_ms = 1000;
     TXN_COMMIT(&p, NULL, 0, 1);
     offsets_init(&o, STI_GROUP_RESET, "g", NULL);

@@ -247,19 +247,28 @@ const struct advice advice[] = {
      "client "
      "ID and a clean start ends a session."},
     {"records_failed", false,
-     "They have used up their deliveries, and wait until their topic deletes them. A partition "
-     "with 100,000 of them delivers no new records.",
+     "They were rejected or have used up their deliveries, and wait until their topic deletes "
+     "them. A partition with 100,000 of them delivers no new records.",
      "`streamit group failed GROUP` lists them. Correct the cause, and run `streamit group retry "
      "GROUP`. `streamit group discard` gives them up."},
     {"records_dropped", false,
-     "A record is dropped when a worker rejects it, and below feature level 8 also when it runs "
-     "out of deliveries.",
+     "A rejected record is dropped if its partition has 50,000 failed ones, or memory is short. "
+     "With broker.queue_keep_failed = false, or below feature level 8, no failed record is kept.",
      "Create a topic, and run `streamit group alter GROUP --config "
      "errors.deadletterqueue.topic.name=TOPIC`. The log event queue_records_dropped says where "
      "records were dropped; their topic keeps them until its retention ends."},
     {"records_deleted", false, "Records were deleted before a worker had finished them.",
-     "Start workers, and keep retention.ms and retention.bytes above the longest backlog. If the "
-     "group is no longer used, run `streamit group delete`."},
+     "Start workers, retry failed records in time, and keep retention.ms and retention.bytes above "
+     "the longest backlog. If the group is no longer used, run `streamit group delete`. A node "
+     "shows its log event queue_records_deleted here for a day, or until a restart."},
+    {"backlog_deleted", false, "The plugin of this group was not running, and does not get them.",
+     "Start it, or run `streamit group delete` if it was removed. The log event "
+     "group_records_skipped names each group. This is shown for a day, or until a restart."},
+    {"tombstones_missed", false,
+     "A copy that this group keeps of the topic may still have keys that were deleted.",
+     "Empty the copy, and run `streamit group reset GROUP --topic TOPIC --to beginning`. Keep "
+     "delete.retention.ms above the longest pause of a reader. The log event "
+     "group_tombstones_missed names each group. This is shown for a day, or until a restart."},
     {"rebalance_waits", false, "Other members may get no records until the rebalance ends.",
      "This client is probably busy with its last records, or hangs. Restart it. To shorten such "
      "waits, lower max.poll.records or max.poll.interval.ms."},

@@ -12,7 +12,7 @@ struct advice {
     const char *remedy; /* " T " stands for a topic */
 };
 
-enum { ADVICE_MAX = 128 };
+enum { ADVICE_MAX = 160 };
 
 /* One entry for each kind of finding, the worst first. There are at most ADVICE_MAX. */
 extern const struct advice advice[];

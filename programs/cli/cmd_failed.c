@@ -222,7 +222,8 @@ static const struct cli_option discard_options[] = {
 
 const struct cli_command cli_list_failed = {
     "group failed", "list the records that a queue group has given up",
-    "A record fails when it has used up its deliveries, and the group has no dead-letter topic. It "
+    "A record fails when it is rejected or has used up its deliveries, and the group has no "
+    "dead-letter topic, or it is too large for that. It "
     "waits for `group retry` or `group discard`, as long as its topic keeps it.\n"
     "Each row stands for RECORDS consecutive records from OFFSET on. `consume` prints them.\n\n"
     "Example:\n"

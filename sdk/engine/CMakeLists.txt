@@ -1,5 +1,5 @@
 # libstreamit-engine.a: helpers that become a part of the plugin that uses them.
-add_library(streamit_engine STATIC child.c confine.c file.c sink.c sink_report.c sink_topics.c work.c storage.c)
+add_library(streamit_engine STATIC child.c confine.c file.c sink.c sink_backlog.c sink_report.c sink_topics.c work.c storage.c)
 target_link_libraries(streamit_engine PRIVATE streamit_flags PUBLIC streamit_sdk streamit_batch Threads::Threads)
 set_target_properties(streamit_engine PROPERTIES OUTPUT_NAME streamit-engine ARCHIVE_OUTPUT_DIRECTORY "${CMAKE_BINARY_DIR}/lib")
 install(TARGETS streamit_engine ARCHIVE DESTINATION "${CMAKE_INSTALL_LIBDIR}")

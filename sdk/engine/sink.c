@@ -21,6 +21,7 @@ static void *on_assigned(void *user, struct sti_gateway_partition *handle, const
         (struct sti_sink_partition){.sink = sink, .handle = handle, .topic = topic, .index = index};
     sink->gateway->describe_partition(handle, &assignment);
     memcpy(part->topic_id, assignment.topic_id, sizeof part->topic_id);
+    entry->backlog_first = assignment.committed;
     own->group_error.code = STI_OK;
 
     const char *dead_letter_topic = own->conf.dead_letter_topic;
@@ -47,6 +48,7 @@ static void on_revoked(void *user, void *state)
         own->callbacks->revoked(&entry->part);
     }
 
+    sti_sink_backlog_revoke(entry);
     *entry->link = next;
     if (next != NULL) {
         SINK_OWNER(sink_entry, next, part)->link = entry->link;
@@ -85,6 +87,7 @@ static bool on_offered(void *user, void *state, const struct sti_record *record,
 
     bool is_taken = sink->private_part->callbacks->offered(&entry->part, record, leader_epoch);
     entry->part.is_paused = !is_taken;
+    entry->backlog_end = MAX(entry->backlog_end, record->offset + 1);
     return is_taken;
 }
 
@@ -106,6 +109,7 @@ static void on_skipped(void *user, void *state, int64_t first, int64_t end)
 
 void sti_sink_commit(struct sti_sink_partition *part, int64_t offset, int32_t leader_epoch)
 {
+    SINK_OWNER(sink_entry, part, part)->backlog_first = offset + 1;
     part->sink->gateway->commit(part->handle, offset, leader_epoch);
 }
 
@@ -358,6 +362,7 @@ int sti_sink_init(struct sti_sink *sink, const struct sti_host *host,
 
 void sti_sink_fini(struct sti_sink *sink)
 {
+    sti_sink_backlogs_free(sink);
     sti_work_free(sink->private_part->draining);
     sti_work_free(sink->private_part->running);
     free(sink->private_part);

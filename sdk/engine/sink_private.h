@@ -22,7 +22,8 @@ struct sink_entry {
     bool is_dead_letters;             /* the plugin does not know it */
     enum sti_sink_obstacle obstacle;
     int64_t obstacle_offset;
-    char *detail; /* of the obstacle, or NULL */
+    char *detail;                       /* of the obstacle, or NULL */
+    int64_t backlog_first, backlog_end; /* the offsets that wait, as far as they are known */
 
     _Alignas(max_align_t) struct sti_sink_partition part; /* the plugin's fields follow */
 };
@@ -56,6 +57,9 @@ struct sti_sink_private {
     struct sti_sink_partition **tails[2];   /* the last links of sink->partitions, and of those */
     struct sti_err group_error;
 
+    /* sink_backlog.c */
+    struct sink_backlog *revoked; /* the newest first */
+
     /* sink_report.c */
     uint64_t started_us, report_us;
     bool has_settled; /* the node has had the time to create the topics of its file */
@@ -67,6 +71,15 @@ struct sti_sink_private {
         struct sti_metric *records, *bytes, *away, *waiting, *stopped, *missing;
     } metrics;
 };
+
+/* ---- sink_backlog.c ------------------------------------------------------------------------- */
+
+/* Remember the backlog of a partition that is being revoked. */
+void sti_sink_backlog_revoke(struct sink_entry *entry);
+/* Note the backlogs of the partitions, and report those of revoked ones whose topic is deleted. */
+void sti_sink_backlogs_update(struct sti_sink *sink);
+/* Forget the revoked partitions. */
+void sti_sink_backlogs_free(struct sti_sink *sink);
 
 /* ---- sink_report.c -------------------------------------------------------------------------- */
 

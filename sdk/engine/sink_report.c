@@ -249,7 +249,8 @@ void sti_sink_report_lost(struct sti_sink_partition *part, int64_t first, uint64
 {
     tally_add(&part->sink->private_part->lost, part, count);
     sti_log(part->sink->host, STI_LOG_WARN, "forwarder_records_lost",
-            "records were deleted before they were forwarded, by retention or delete-records",
+            "records were deleted before they were forwarded, by retention, by delete-records or "
+            "with their topic",
             STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
             STI_F_INT("offset", first), STI_F_UINT("records", count));
 }
@@ -263,7 +264,8 @@ static void lost_report(const struct sti_sink *sink)
     if (is_recent(sink, lost, LOST_SHOWN_S)) {
         (void)snprintf(
             detail, sizeof detail,
-            "retention or delete-records has deleted %" PRIu64 " %s forwarded, most recently "
+            "retention, delete-records or the deletion of a topic has deleted %" PRIu64
+            " %s forwarded, most recently "
             "at %s in topic %s: if it was retention, raise its retention.bytes or retention.ms",
             lost->count, lost->count == 1 ? "record before it was" : "records before they were",
             time_format(sink, lost->last_us, last), lost->topic);
@@ -388,6 +390,7 @@ void sti_sink_report(struct sti_sink *sink)
     if (own->callbacks->report != NULL) {
         own->callbacks->report(sink);
     }
+    sti_sink_backlogs_update(sink);
     away_report(sink, partitions_report(sink));
     lost_report(sink);
     dead_letters_report(sink);

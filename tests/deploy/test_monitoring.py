@@ -181,7 +181,7 @@ class KnownLoad(cluster.ClusterCase):
         self.create("jobs", 1, 3)
         before = self.scrape_healthy()
         queue_states.half_done(self, self.brokers.servers, self.brokers.kafka, "q", "jobs")
-        return before, self.scrape_healthy(queue_dropped_records=1)
+        return before, self.scrape_healthy(queue_failed_records=1)
 
     def record(self):
         """@return situation -> the scrapes before and after it"""
@@ -311,7 +311,7 @@ class KnownLoad(cluster.ClusterCase):
             "Queue groups: deliveries": {
                 "queue": {"delivered": 6 / 60, "accepted": 3 / 60, "released": 2 / 60, "lock expired": 0}
             },
-            "Queue groups: failed records": {"queue": {"q: dropped": 1 / 60, "q: dead letters": 0}},
+            "Queue groups: failed records": {"queue": {"q: kept for a retry": 1 / 60, "q: dead letters": 0}},
         }
 
     def test_every_panel_and_alert(self):

@@ -74,17 +74,15 @@ class OneNode(harness.TestCase):
 
     def test_describe_reset_and_delete(self):
         half_done(self, self.server, self.server.kafka, "q", "t")
-        wait_for(self, self.server, "q", committed=1, end=10, unfinished=2, dead=1, lag=6)
+        wait_for(self, self.server, "q", committed=1, end=10, unfinished=2, failed=1, lag=6)
         self.assertRegex(
             self.cli(self.server, "group", "describe", "q").out,
-            r"UNFINISHED +DEAD +FAILED\nt +0 +1 +10 +6 +\S+ +2 +1 +0\n",
+            r"UNFINISHED +DEAD +FAILED\nt +0 +1 +10 +6 +\S+ +2 +0 +1\n",
         )
         (listed,) = self.ask("group", "list")["groups"]
         self.assertGreaterEqual(listed.pop("lag_s"), 0)
         self.assertEqual(listed, {"group": "q", "state": "empty", "members": 0, "type": "queue", "lag": 6})
-        self.assertIn(
-            "queue group q has no dead-letter topic, and has given up 1 record", self.findings()["records_dropped"]
-        )
+        self.assertEqual(self.findings()["records_failed"], "queue group q has 1 failed record")
         reset = "group", "reset", "--group", "q", "--topic", "t", "--to", 3
         self.ask(*reset)
         wait_for(self, self.server, "q", committed=3, unfinished=0, lag=7)
@@ -139,11 +137,28 @@ class OneNode(harness.TestCase):
     def test_doctor_reports_records_that_were_deleted_while_no_worker_ran(self):
         # During a backoff, the leader would notice the deletion itself.
         half_done(self, self.server, self.server.kafka, "q", "t", "share.retry.backoff.ms=0")
-        wait_for(self, self.server, "q", committed=1, dead=1)
+        wait_for(self, self.server, "q", committed=1, failed=1)
         self.ask("topic", "delete-records", "t", "--before", 1)
         self.assertNotIn("records_deleted", self.findings())
+        self.ask("group", "discard", "q", "--all")
         self.ask("topic", "delete-records", "t", "--before", 10)
         self.assertIn("offset 1 of t-0, which now starts at 10", self.findings()["records_deleted"])
+        self.server.wait_log("group_records_skipped", group="q")
+
+    def test_a_deleted_failed_record_is_reported_while_no_worker_runs(self):
+        fail_all(self, self.server, self.server.kafka, [b"a", b"b"])
+        self.ask("topic", "delete-records", "t", "--before", 1)
+        finding = harness.until("doctor has the finding", lambda: self.findings().get("records_deleted"))
+        self.assertEqual(finding, "group q, topic t: 1 failed or unfinished record was deleted")
+        self.server.wait_log("queue_records_deleted", group="q", records=1)
+        self.server.wait_metric("streamit_queue_deleted_records_total", 1)
+
+    def test_doctor_reports_records_that_are_dropped_as_in_kafka(self):
+        self.server.sets.append("broker.queue_keep_failed=false")
+        self.server.restart()
+        half_done(self, self.server, self.server.kafka, "q", "t")
+        wait_for(self, self.server, "q", dead=1, failed=0)
+        self.assertIn("has given up 1 record", self.findings()["records_dropped"])
 
     def test_a_new_coordinator_says_why_it_refuses(self):
         half_done(self, self.server, self.server.kafka, "q", "t")
@@ -231,7 +246,7 @@ class Cluster(ClusterCase):
         nodes.start().wait_formed()
         self.cli(nodes.servers, "topic", "create", "t")
         half_done(self, nodes.servers, nodes.kafka, "q", "t")
-        wait_for(self, nodes.servers, "q", dead=1, lag=6)
+        wait_for(self, nodes.servers, "q", failed=1, lag=6)
         for number, node in nodes.nodes.items():
             with grpc_client.Client(node) as client:
 
@@ -252,7 +267,7 @@ class Cluster(ClusterCase):
                 group = harness.until("the coordinator has the setting", describe)
                 self.assertEqual(
                     group.partitions[0].queue,
-                    pb.QueueProgress(delivered_end=6, unfinished=2, dead=1, lag=6, lag_known=True),
+                    pb.QueueProgress(delivered_end=6, unfinished=2, failed=1, lag=6, lag_known=True),
                 )
                 self.assertEqual(
                     [(row.group, row.type) for row in client.api.ListGroups(pb.ListGroupsRequest()).groups],

@@ -356,7 +356,7 @@ class Page(InBrowser, harness.TestCase):
         page = self.page(node)
         page.wait(f"{rows('#groups')}[0][0] === 'q queue'")
         self.go(page, group="q")
-        page.wait(f"{rows('#partitions')}.some(row => row.filter((_, i) => i !== 5).join() === 't,0,1,10,6,2,1,0')")
+        page.wait(f"{rows('#partitions')}.some(row => row.filter((_, i) => i !== 5).join() === 't,0,1,10,6,2,0,1')")
         self.assertIn(
             ["share.auto.offset.reset", "earliest", "group"], [row[:3] for row in page.run(rows("#settings"))]
         )

@@ -411,6 +411,17 @@ class Outages(ReceiverCase):
         self.host.wait_metric("streamit_forwarder_lost_records_total", 6)
         self.wait_condition("forwarder_records_lost", "delete-records")
 
+    def test_a_backlog_that_is_deleted_with_its_topic_is_reported(self):
+        self.receiver.script = lambda request: 200 if request.offset == 0 else 503
+        self.begin(partitions=2)
+        self.store(0)
+        self.wait_lags(0, 0)
+        self.store(1, 2, 3)
+        self.host.wait_metric("streamit_forwarder_waiting_records", 3)
+        self.cli(self.host, "topic", "delete", "orders")
+        self.wait_condition("forwarder_records_lost", "deletion of a topic has deleted 3 records")
+        self.assertEqual(self.host.metric("streamit_forwarder_lost_records_total"), 3)
+
     def test_the_alarm_ends_when_all_waiting_records_are_deleted(self):
         self.receiver.script = lambda request: 503
         self.begin(partitions=8)

@@ -164,6 +164,9 @@ static void check_offsets(struct sim *sim)
             sim_fail(sim, "the offset of group-%d is deleted %.1f s after its commit", i,
                      (double)age_us / 1e6);
         }
+        if (offset != writes[i].offset && writes[i].offset >= log_start(sim)) {
+            sim_fail(sim, "the offset of group-%d is deleted, but the topic has that position", i);
+        }
     }
 }
 
@@ -325,6 +328,7 @@ int64_t sim_ages_run(struct sim *sim)
         check_none_overdue(sim);
     }
 
+    run(sim, OVERDUE_US); /* a round of the lag finds that the position is gone */
     if (group_call(sim, STI_GROUP_OFFSETS, write_count - 1) >= 0) {
         sim_fail(sim, "the offset of an unused group does not expire");
     }

@@ -73,7 +73,7 @@ class Upgrade(LoadCase):
     def queues_work(self, node):
         self.cli(node, "topic", "create", "jobs")
         queue_states.half_done(self, node, node.kafka, "q", "jobs")
-        queue_states.wait_for(self, node, "q", unfinished=2, dead=1, lag=6)
+        queue_states.wait_for(self, node, "q", committed=1, unfinished=2, lag=6)
 
     def test_a_new_node_has_the_highest_level(self):
         node = self.install(self.node(), 9).start()

@@ -1,4 +1,4 @@
-/* lag.c -- the metrics of groups: lag, rebalances and skipped records.
+/* lag.c -- the metrics of groups: lag and rebalances.
  *
  * Every five seconds a shard makes a round over the groups of each client. It queries the leaders
  * of all partitions with committed offsets or subscribers, and the result replaces the previous one.
@@ -8,12 +8,13 @@
  * Fairness. A shard has one small query at a time, and clients take turns to add a topic to it. So
  * the memory does not grow with the offsets, and no round waits for that of another client. A
  * client with many offsets rests longer between its rounds. Unused groups are left out of most
- * rounds, so that they do not delay the others.
+ * rounds, so that they do not delay the others. Expired offsets have no series.
  *
  * At most broker.metrics_topics_max pairs of group and topic have their own series, in equal parts
  * for the clients that need them. Groups in use come first (enum rank).
  * The others are combined under group="*", topic="*".
  */
+#include "broker/groups/expiry.h"
 #include "broker/groups/lost_offsets.h"
 #include "broker/groups/shard.h"
 
@@ -182,7 +183,7 @@ static size_t result_add(struct lag_result *result, const struct consumer_group 
                          enum rank rank, uint32_t entries_max, char *names)
 {
     size_t len = 0;
-    result->groups++;
+    result->groups += !group_is_expired(group);
     result->members += group->member_count;
 
     for (uint32_t t = 0; t < group->topic_count; t++) {
@@ -190,7 +191,7 @@ static size_t result_add(struct lag_result *result, const struct consumer_group 
         if (rank != RANK_UNUSED) {
             result->used_offsets += (uint64_t)topic->count;
         }
-        if (!has_series(&topic->lag)) {
+        if (!has_series(&topic->lag) || group_topic_is_expired(group, topic)) {
             continue;
         }
 
@@ -273,26 +274,6 @@ static void round_end(struct group_shard *shard, struct lag_client *client)
     list_move_all(&client->unvisited, &client->visited);
 }
 
-/* Count and log the records that retention has deleted before the group committed them. */
-static void report_skipped(struct group_shard *shard, struct group_topic *topic,
-                           const struct group_log_offset *entry)
-{
-    struct group_partition *p = &topic->partitions[entry->partition];
-    int64_t skipped = entry->start - entry->from.offset;
-    if (entry->status != STI_OK || skipped <= 0 || p->has_shelf || p->skipped_to == entry->start) {
-        return;
-    }
-
-    skipped -= p->skipped_to > entry->from.offset ? p->skipped_to - entry->from.offset : 0;
-    p->skipped_to = entry->start;
-    sti_metric_add(shard->broker->groups->skipped, (uint64_t)skipped);
-    sti_log(shard->broker->host, STI_LOG_WARN, "group_records_skipped",
-            "records were deleted before the group had read them", STI_F_STR("group", entry->group),
-            STI_F_STR("topic", entry->topic), STI_F_INT("partition", entry->partition),
-            STI_F_INT("records", skipped),
-            STI_F_STR("principal", group_charged_client(&topic->charge)));
-}
-
 static void query_next(struct group_shard *shard);
 
 /* Set the lag of a topic from the entries of its partitions. It is unknown if that of a committed
@@ -300,11 +281,13 @@ static void query_next(struct group_shard *shard);
 static void topic_resolve(struct group_shard *shard, const struct group_log_offset *entries,
                           uint32_t count)
 {
-    const struct consumer_group *group = group_find(&shard->groups, entries->group);
+    struct consumer_group *group = group_find(&shard->groups, entries->group);
     struct group_topic *topic = group == NULL ? NULL : group_find_topic(group, entries->topic);
-    if (topic == NULL) {
+    if (topic == NULL || memcmp(topic->id, entries->topic_id, sizeof topic->id) != 0) {
         return;
     }
+
+    group_losses_check(shard, group, topic, entries, count);
 
     const struct group_kind *kind = shard->kinds[group->kind];
     int64_t now_ms = sti_now_ms(shard->broker->host);
@@ -321,9 +304,7 @@ static void topic_resolve(struct group_shard *shard, const struct group_log_offs
         }
 
         int64_t records = group_lag_records(entry), ms = group_lag_ms(entry, now_ms);
-        if (kind->lag_records == NULL) {
-            report_skipped(shard, topic, entry);
-        } else if (records > 0) { /* the leader of a queue reports deleted records itself */
+        if (kind->lag_records != NULL && records > 0) {
             records =
                 kind->lag_records(&topic->partitions[entry->partition], entry->offset, entry->end);
             ms = records == 0 ? 0 : ms;
@@ -411,7 +392,7 @@ static void query_add(struct group_offset_query *query, const struct pair *pair)
         if (from.offset >= 0 || topic->subscribed) {
             struct group_log_offset *entry = group_query_add(query, name, topic->id, i, from);
             entry->group = group;
-            entry->with_time = from.offset >= 0;
+            entry->with_time = from.offset >= 0 && !group_topic_is_expired(pair->group, topic);
             entry->commit_epoch = group_epoch_to_check(query->shard->broker, topic, i);
         }
     }

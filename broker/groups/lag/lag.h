@@ -10,6 +10,7 @@ struct group_lag_rounds {
     struct list clients; /* the clients that have created the groups */
     struct list ready;   /* those of them that have topics left to query */
     bool querying;
+    uint32_t returns; /* the open queries of group_losses_on_commit */
 };
 
 /* ---- log_offsets.c ---- */
@@ -38,6 +39,7 @@ struct group_log_offset {
     int64_t time_ms;    /* with `with_time`, the timestamp of the batch at `offset`, or -1 */
     int32_t last_epoch; /* leader epoch of the record before `offset`, or -1 */
     int64_t epoch_end;  /* where `commit_epoch` ends in the log; it does not depend on `status` */
+    int64_t compacted_end, tombstone_end, tombstone_ms; /* see struct broker_compacted */
     struct broker_open_transaction open;
 };
 
@@ -124,6 +126,22 @@ void group_lags_export(const struct broker_groups *groups,
 /* Count and log the start or the end of a rebalance, after group_reconcile. */
 void group_track_rebalance(struct group_shard *shard, struct consumer_group *group,
                            uint64_t now_us);
+
+/* ---- losses.c ---- */
+
+/* Report what a group has lost in a topic, by the responses for its partitions in a round. */
+void group_losses_check(struct group_shard *shard, struct consumer_group *group,
+                        struct group_topic *topic, const struct group_log_offset *entries,
+                        uint32_t count);
+/* Call this before a stored commit replaces the offset of a partition. */
+void group_losses_on_commit(struct group_shard *shard, const struct consumer_group *group,
+                            struct group_topic *topic, const struct sti_group_row *entry,
+                            int64_t now_ms);
+/* Report the work that a deleted topic takes with it, before the group forgets the topic. */
+void group_losses_on_deletion(struct group_shard *shard, const struct consumer_group *group,
+                              const struct group_topic *topic);
+/* Clear the conditions that are a day old. Runs periodically. @param ctx  the struct broker_groups */
+uint64_t group_losses_clear(void *ctx);
 
 /* ---- cluster_lag.c ---- */
 

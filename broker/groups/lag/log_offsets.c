@@ -16,6 +16,7 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "broker/partition/remote/remote.h"
 #include "lib/base/xalloc.h"
 #include "streamit/engine.h"
 #include "streamit/internal/control.pb-c.h"
@@ -259,8 +260,17 @@ static void resolve_offset(const struct lookup *lookup, struct group_log_offset 
         entry->status = STI_E_UNAVAILABLE;
     }
 
+    /* The object store may still have the record of such an offset. */
+    bool is_below_log = entry->from.offset >= 0 && entry->from.offset < snapshot.log_start;
+    if (entry->status == STI_OK && is_below_log && broker_start_is_unknown(part)) {
+        entry->status = STI_E_UNAVAILABLE;
+    }
+
     entry->start = snapshot.log_start;
     entry->end = snapshot.high_watermark;
+    entry->compacted_end = snapshot.compacted.end;
+    entry->tombstone_end = snapshot.compacted.tombstone_end;
+    entry->tombstone_ms = snapshot.compacted.tombstone_ms;
     entry->open = broker_oldest_transaction(part);
     int32_t end_epoch = entry->end == snapshot.written_end ? snapshot.last_epoch : -1;
     bool to_end = found != NULL ? found->offset < 0 : entry->from.timestamp_ms == STI_OFFSET_LATEST;
@@ -418,6 +428,9 @@ static void peer_query_done(struct lookup *lookup)
         m.rows[i]->time_ms = entry->time_ms;
         m.rows[i]->epoch = (uint32_t)entry->last_epoch + 1u;
         m.rows[i]->epoch_end = entry->epoch_end + 1;
+        m.rows[i]->compacted_end = entry->compacted_end;
+        m.rows[i]->tombstone_end = entry->tombstone_end;
+        m.rows[i]->tombstone_ms = entry->tombstone_ms;
         m.rows[i]->open_ms = entry->open.age_ms;
         m.rows[i]->open_producer_id = entry->open.producer_id;
         m.rows[i]->open_offset = entry->open.offset;
@@ -538,6 +551,9 @@ static void peer_request_done(struct sti_peer_call *call, int status, const stru
         req->entries[i]->end = from->end;
         req->entries[i]->offset = from->offset;
         req->entries[i]->time_ms = from->time_ms;
+        req->entries[i]->compacted_end = from->compacted_end;
+        req->entries[i]->tombstone_end = from->tombstone_end;
+        req->entries[i]->tombstone_ms = from->tombstone_ms;
 
         /* The message has these values plus one, so that an absent field means -1. */
         set_epoch_end(req->entries[i], MAX(from->epoch_end, -1) - 1);

@@ -204,6 +204,7 @@ struct group_topic {
     uint32_t index;  /* position in the input of the assignment plugin */
     bool subscribed; /* at least one member subscribes to the topic */
     bool matched;    /* a temporary mark: a function sets it in all topics before reading it */
+    bool expired;    /* see group_topic_is_expired */
     bool ready;      /* the start offsets are known, so partitions may be assigned */
     /* The query whose start offsets are being looked up or stored, or NULL. */
     const struct group_offset_query *start_query;
@@ -218,6 +219,11 @@ struct group_topic {
     struct group_sparse *sparse;
     struct group_charge charge;
     struct group_lag lag; /* see lag.c */
+    /* lag/losses.c */
+    int64_t committed_ms; /* wall-clock time of the last commit */
+    int64_t reading_ms;   /* a tombstone that was removed until then is no new loss of the group */
+    int64_t measured_end; /* the sum of the offsets that the group had to reach at the last round */
+    uint64_t compacted_sum; /* of how far the partitions with failed records were compacted then */
 };
 
 /* The protocol of the members. kind.h has the differences. A consumer group changes between the
@@ -285,6 +291,7 @@ struct consumer_group {
     bool prepaid;            /* a poll has passed the quota for the next group_assign */
     int32_t sent_epoch;      /* the epoch that is being written */
     uint64_t rebalance_start_us; /* 0: no rebalance is in progress */
+    bool expired;                /* see group_is_expired */
     bool deleting;               /* the tombstone of the group is queued or being written */
     /* writer.c */
     struct list_node in_backlog; /* in shard->base.backlog, while it is dirty or has calls */

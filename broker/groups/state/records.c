@@ -255,6 +255,7 @@ static int read_offset(struct group_table *table, const char *name, bool is_shel
 
     pool_close(other);
     topic->used_ms = MAX(topic->used_ms, commit_ms);
+    topic->reading_ms = topic->committed_ms = MAX(topic->committed_ms, commit_ms);
     group->active_ms = MAX(group->active_ms, commit_ms);
     return STI_OK;
 }

@@ -11,15 +11,15 @@
 
 #include "broker/partition/internal.h"
 
-enum { TEXT_MAX = 96 };
+enum { TEXT_MAX = 128, LINES_MIN = 4, LINES_MAX = 7 };
 
 static const char file[] = BROKER_BLOB_COMPACTED;
 
-/* Parse the checkpoint. Its fifth line is optional. Returns false if it is invalid. */
+/* Parse the checkpoint. The lines after the fourth are optional. Returns false if it is invalid. */
 static bool parse(const char *text, struct broker_compacted *out)
 {
-    int64_t numbers[5] = {-1};
-    for (int i = 0; i < 4 || (i == 4 && *text != '\0'); i++) {
+    int64_t numbers[LINES_MAX] = {-1};
+    for (int i = 0; i < LINES_MIN || (i < LINES_MAX && *text != '\0'); i++) {
         char *end;
         numbers[i] = strtoll(text, &end, 10);
         if (end == text || *end != '\n' || numbers[i] < 0) {
@@ -32,6 +32,8 @@ static bool parse(const char *text, struct broker_compacted *out)
                                      .changed_end = numbers[2],
                                      .horizon_ms = numbers[3],
                                      .purged_end = numbers[4],
+                                     .tombstone_end = numbers[5],
+                                     .tombstone_ms = numbers[6],
                                      .known = true};
     return numbers[0] == 0; /* the version of the format */
 }
@@ -93,6 +95,10 @@ int broker_compacted_save(struct broker_partition *part, const struct broker_com
     int len =
         snprintf(text, sizeof text, "0\n%" PRId64 "\n%" PRId64 "\n%" PRId64 "\n%" PRId64 "\n",
                  progress->end, progress->changed_end, progress->horizon_ms, progress->purged_end);
+    if (progress->tombstone_end > 0) {
+        len += snprintf(text + len, sizeof text - (size_t)len, "%" PRId64 "\n%" PRId64 "\n",
+                        progress->tombstone_end, progress->tombstone_ms);
+    }
 
     if (broker_has_blobs(part)) {
         int rc = part->log->vt->blob_put(part->log->store, file, text, (size_t)len, err);
@@ -129,6 +135,7 @@ int broker_compacted_truncate(struct broker_partition *part, int64_t offset, str
     }
 
     progress.end = offset;
+    progress.tombstone_end = MIN(progress.tombstone_end, offset);
     return broker_compacted_save(part, &progress, err);
 }
 

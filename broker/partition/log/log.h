@@ -114,6 +114,8 @@ struct broker_compacted {
     int64_t horizon_ms;  /* when the next tombstone may be removed; 0: there is none */
     /* Tombstones below this offset may be gone, with the records of their keys. */
     int64_t purged_end;
+    /* The offset after the last tombstone that this replica has removed, and when; 0: none. */
+    int64_t tombstone_end, tombstone_ms;
     uint32_t truncations; /* counts truncations and refetches below the high watermark */
     bool known;           /* the checkpoint has been loaded */
 };

@@ -89,7 +89,7 @@ ACCEPTED = [
     ),
     (
         "DescribeConfigs",
-        r"group( defaults|, replaced): .*\[share.auto.offset.reset\].value",
+        r"group( defaults|, replaced): .*\[(share.auto.offset.reset|errors.deadletterqueue.copy.record.enable)\].value",
         "StreamIt's defaults and ranges",
     ),
     ("IncrementalAlterConfigs", r"group, uncommitted: .* Kafka 0, StreamIt 40", "read_uncommitted"),

@@ -549,8 +549,8 @@ bool simqueue_history_check(struct sim *sim, enum simtxn_log log, const struct s
     }
 
     bool deleted = queues->logs[log].deleted[is->offset];
-    if (record != NULL && record->exhausted && queues->logs[log].failed[is->offset]) {
-        sim->reached[SIM_EXHAUSTED]++;
+    if (record != NULL && is_doomed(record) && queues->logs[log].failed[is->offset]) {
+        sim->reached[SIM_EXHAUSTED] += record->exhausted;
         return false;
     }
     if (record != NULL &&

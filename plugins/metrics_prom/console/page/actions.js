@@ -344,7 +344,7 @@ export const sendAgain = ({parts, ...place}) => dialog('Correct and send again',
     const {topic, partition, offset} = source;
     about = `This is a dead letter for offset ${offset} of ${topic}-${partition}. The original record is sent, without the error headers. The dead letter stays.`;
 
-    // By default, a queue group does not copy the record into its dead letter.
+    // A dead letter lacks its record if that was too large, or the group has copies turned off.
     if (!record.key && !record.value && !record.headers.length) {
       stored = {place: {topic, partition, offset}};
       record = recordOf(stored.parts = await loadRecord(stored.place, () => view.open).catch(error => {
