@@ -84,7 +84,7 @@ static void test_every_setting_is_stored(void **state)
         assert_string_equal(config_of(fix, "g").dead_letter_principal, "User:eve");
         assert_string_equal(
             show(fix, &bob, "g"),
-            "9000 60000 true dead latest 1 1000 read_committed 100000 100 false 60000 2000 ");
+            "9000 60000 false dead latest 1 1000 read_committed 100000 100 false 60000 2000 ");
 
         if (round == 1) {
             fake_metadata_compact(fix->fm);

@@ -303,6 +303,7 @@ static void test_nothing_expires_by_a_clock_that_has_jumped(void **state)
 {
     const int64_t jump_us = INT64_C(40) * 24 * 3600 * SECOND_US;
     struct fixture *fix = *state;
+    fix->conf.groups.keeps_expired = false;
 
     fix->conf.partitions.retention_clock_settle_ms = 5000;
     virtual_node_clock_jump(vnode, -jump_us);

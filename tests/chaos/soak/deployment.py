@@ -50,6 +50,7 @@ RETENTION = [
     "broker.max_compaction_lag_ms=1m",
     "broker.remote_delete_delay_ms=20s",
     "broker.offsets_retention_ms=2m",
+    "broker.offsets_keep_expired=false",  # they would fill their share of memory only after days
     "broker.transactional_id_expiration_ms=2m",
     "broker.producer_id_expiration_ms=3m",
     "plugins.auth_acl.token_lifetime_ms=3m",
