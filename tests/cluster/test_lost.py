@@ -6,6 +6,7 @@ import grpc_client
 import harness
 import record_batch
 from client_driver import Driver
+from cluster import ClusterCase
 from grpc_client import pb
 from group_member import SESSION_MS, Caller, Member
 
@@ -34,6 +35,31 @@ class Lost(harness.TestCase):
             for _ in range(100):
                 client.produce("t", 0, [b"x" * 2000])
         self.visible(node, "retention has deleted records that a consumer group had not read")
+
+
+class Tombstones(ClusterCase):
+    def test_compaction_is_faster_than_a_group(self):
+        nodes = self.cluster(sets=["broker.compaction_interval_ms=100"])
+        nodes.start().wait_formed()
+        settings = "cleanup.policy=compact", "delete.retention.ms=1s", "max.compaction.lag.ms=100"
+        self.cli(nodes.servers, "topic", "create", "t", "--replication", 1, *(f"--config={one}" for one in settings))
+        produce = "produce", "t", "--key-separator", ":", "--null-value", "null"
+        self.cli(nodes.servers, *produce, data=b"a:1\nb:1\n")
+        for group in "g", "h", "i":  # they have different coordinators
+            self.cli(nodes.servers, "group", "reset", group, "--topic", "t", "--to", "end")
+        self.cli(nodes.servers, *produce, data=b"a:null\nb:2\n")
+
+        def missed():
+            return sum(node.metric("streamit_group_records_skipped_total", 0) for node in nodes.running)
+
+        harness.until("each group is reported", lambda: missed() == 3)
+        findings = self.cli(nodes.servers, "doctor", "--json", status=None).json["findings"]
+        self.assertIn("tombstones_missed", [finding["name"] for finding in findings])
+
+        # The leader has stored what it has removed.
+        for node in list(nodes.running):
+            node.restart()
+        harness.until("each group is reported again", lambda: missed() >= 3)
 
 
 class Offsets(harness.TestCase):
