@@ -49,8 +49,8 @@ enum sti_queue_failed_action {
     STI_QUEUE_FAILED_DISCARD = 2 /* finish them */
 };
 
-/* Since 0.26. An action on the failed records from `first` to `last`, inclusive. These have used up
- * their deliveries in a group without a dead-letter topic. Any session can ask for it. */
+/* Since 0.26. An action on the failed records from `first` to `last`, inclusive. The group has given
+ * these up, and no dead letter has taken their place. Any session can ask for it. */
 struct sti_queue_failed {
     uint32_t struct_size;
     int32_t action;    /* enum sti_queue_failed_action */
