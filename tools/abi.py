@@ -31,12 +31,13 @@ UNSTABLE = (
     "engine.h",
     "fault.h",
     "json.h",
+    "minmax.h",
     "option_row.h",
     "siphash.h",
     "stateless.h",
     "text.h",
 )
-NOT_VALUES = ("STI_API", "STI_PLUGIN_EXPORT", "STI_PROTOCOL_IFACE", "STI_HTTP_IFACE")
+NOT_VALUES = ("STI_API", "STI_NODISCARD", "STI_PLUGIN_EXPORT", "STI_PROTOCOL_IFACE", "STI_HTTP_IFACE")
 MAY_GROW = re.compile(r"STI_\w+_MINOR|STI_PLUGIN_FLAGS")
 STRUCT = re.compile(r"(/\*(?:(?!\*/).)*\*/\n)?^struct (sti_\w+) \{\n(.*?)^\};", re.S | re.M)
 

@@ -203,6 +203,8 @@ C_STANDARD = {
     "wchar.h",
     "wctype.h",
 }
+# This helper replaces two macros of that header.
+MINMAX = ("sdk/include/streamit/minmax.h", "sys/param.h")
 
 INCLUDE = re.compile(r'^\s*#\s*include\s*([<"])([^>"]+)[>"]')
 # FIELD_OWNERS says `part` for every pointer to a partition.
@@ -277,7 +279,7 @@ def check_include(root, path, kind, name):
     in_tests = "/tests/" in path
     target = resolve(root, path, name)
     if target is None:
-        if layer == "sdk/include" and name not in C_STANDARD:
+        if layer == "sdk/include" and name not in C_STANDARD and (path, name) != MINMAX:
             return f"sdk/include uses C standard headers and itself only, not <{name}>"
         first = name.split("/")[0]
         if kind == '"' and (first in LAYERS or first in ("plugins", "programs")) and "/" in name:

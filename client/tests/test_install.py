@@ -116,7 +116,7 @@ class Install(harness.TestCase):
                 "queues.h",
             )
         ).decode()
-        return set(re.findall(r"^STI_CLIENT_API[^;(]*?\b(sti_\w+)\(", text, re.M))
+        return set(re.findall(r"^(?:STI_NODISCARD\s+)?STI_CLIENT_API[^;(]*?\b(sti_\w+)\(", text, re.M))
 
     def wait_read(self, node):
         """Until the group has a member and has committed all three records."""
