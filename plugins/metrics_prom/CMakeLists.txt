@@ -2,10 +2,23 @@ if(metrics_prom IN_LIST STREAMIT_LEFT_OUT)
   return()
 endif()
 
-set(console_dir "${CMAKE_CURRENT_SOURCE_DIR}/console/page")
-file(GLOB console_files CONFIGURE_DEPENDS "${console_dir}/*.html" "${console_dir}/*.css" "${console_dir}/*.js")
-set_source_files_properties(pages.c PROPERTIES COMPILE_DEFINITIONS "PROM_CONSOLE_DIR=\"${console_dir}\""
-  OBJECT_DEPENDS "${console_files}")
+# The rows of the table in pages.c that embed the files of the console.
+file(GLOB console_files CONFIGURE_DEPENDS console/page/*.html console/page/*.css console/page/*.js)
+set(rows "")
+foreach(file ${console_files})
+  cmake_path(GET file FILENAME name)
+  string(REGEX REPLACE ".*\\." "" type "${name}")
+  set(paths "/${name}")
+  if(name STREQUAL console.html)
+    set(paths / /console)
+  endif()
+  foreach(path ${paths})
+    string(APPEND rows "{\"${path}\", .type = type_${type}, .text = (const unsigned char[]){\n#embed \"${file}\"\n, 0}},\n")
+  endforeach()
+endforeach()
+file(CONFIGURE OUTPUT console_files.inc CONTENT "@rows@" @ONLY)
+set_source_files_properties(pages.c PROPERTIES INCLUDE_DIRECTORIES "${CMAKE_CURRENT_BINARY_DIR}")
+
 streamit_plugin(metrics_prom plugin.c server.c console_http.c renderer.c
   pages.c exposition.c process.c text.c
   console/console.c console/logins.c console/session.c console/peers.c console/cluster.c console/groups.c

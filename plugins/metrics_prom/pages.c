@@ -161,63 +161,22 @@ static void page_version(struct prom_page *page, FILE *out, const struct sti_hos
 
 /* ---- the console's page -------------------------------------------------------------------- */
 
-#define FILE_OF(name, type, file)                                                                  \
-    __asm__(".pushsection .rodata\n"                                                               \
-            ".hidden prom_" #name "\n"                                                             \
-            ".hidden prom_" #name "_end\n"                                                         \
-            ".global prom_" #name "\n"                                                             \
-            ".global prom_" #name "_end\n"                                                         \
-            "prom_" #name ":\n"                                                                    \
-            ".incbin \"" PROM_CONSOLE_DIR "/" file "\"\n"                                          \
-            "prom_" #name "_end:\n"                                                                \
-            ".byte 0\n"                                                                            \
-            ".popsection\n");                                                                      \
-    extern const char prom_##name[], prom_##name##_end[];                                          \
-    static void page_##name(struct prom_page *page, FILE *out, const struct sti_host *host)        \
-    {                                                                                              \
-        (void)host;                                                                                \
-        page->content_type = type_##type;                                                          \
-        (void)fwrite(prom_##name, 1, (size_t)(prom_##name##_end - prom_##name), out);              \
-    }
-
 static const char type_html[] = "text/html; charset=utf-8";
 static const char type_css[] = "text/css; charset=utf-8";
 static const char type_js[] = "text/javascript; charset=utf-8";
-FILE_OF(html, html, "console.html")
-FILE_OF(css, css, "console.css")
-FILE_OF(js, js, "console.js")
-FILE_OF(users_js, js, "users.js")
-FILE_OF(session_js, js, "session.js")
-FILE_OF(actions_js, js, "actions.js")
-FILE_OF(cleanup_js, js, "cleanup.js")
-FILE_OF(settings_js, js, "settings.js")
-FILE_OF(cluster_js, js, "cluster.js")
-FILE_OF(lists_js, js, "lists.js")
-FILE_OF(decoded_js, js, "decoded.js")
-FILE_OF(columns_js, js, "columns.js")
-FILE_OF(record_js, js, "record.js")
-FILE_OF(records_js, js, "records.js")
-FILE_OF(pages_js, js, "pages.js")
-FILE_OF(schemas_js, js, "schemas.js")
-FILE_OF(formats_js, js, "formats.js")
-FILE_OF(fitting_js, js, "fitting.js")
 
+/* An old ccache overlooks changes of an embedded file, unless a source mentions __TIME__. */
 static const struct route {
     const char *path;
     void (*make)(struct prom_page *page, FILE *out, const struct sti_host *host);
-    bool console;
-} routes[] = {{"/metrics", page_metrics, false},      {"/live", page_live, false},
-              {"/ready", page_ready, false},          {"/in-sync", page_in_sync, false},
-              {"/version", page_version, false},      {"/", page_html, true},
-              {"/console", page_html, true},          {"/console.css", page_css, true},
-              {"/console.js", page_js, true},         {"/session.js", page_session_js, true},
-              {"/users.js", page_users_js, true},     {"/cluster.js", page_cluster_js, true},
-              {"/cleanup.js", page_cleanup_js, true}, {"/settings.js", page_settings_js, true},
-              {"/lists.js", page_lists_js, true},     {"/columns.js", page_columns_js, true},
-              {"/decoded.js", page_decoded_js, true}, {"/record.js", page_record_js, true},
-              {"/records.js", page_records_js, true}, {"/pages.js", page_pages_js, true},
-              {"/actions.js", page_actions_js, true}, {"/schemas.js", page_schemas_js, true},
-              {"/fitting.js", page_fitting_js, true}, {"/formats.js", page_formats_js, true}};
+    const char *type;          /* of `text` */
+    const unsigned char *text; /* a file of the console, in place of `make` */
+} routes[] = {
+    {"/metrics", .make = page_metrics}, {"/live", .make = page_live},
+    {"/ready", .make = page_ready},     {"/in-sync", .make = page_in_sync},
+    {"/version", .make = page_version},
+#include "console_files.inc"
+};
 
 static const char hint[] = "Pages: /, /metrics, /live, /ready, /in-sync and /version.\n";
 
@@ -230,7 +189,7 @@ bool prom_page_is_private(const char *path)
 static const struct route *find_route(const char *path, unsigned flags)
 {
     for (size_t i = 0; i < sizeof routes / sizeof routes[0]; i++) {
-        bool enabled = !routes[i].console || (flags & PROM_CONSOLE) != 0;
+        bool enabled = routes[i].text == NULL || (flags & PROM_CONSOLE) != 0;
         if (enabled && strcmp(path, routes[i].path) == 0) {
             return &routes[i];
         }
@@ -263,13 +222,16 @@ void prom_page_make(struct prom_page *page, const struct sti_host *host, const c
     } else if (route == NULL) {
         page->status = 404;
         (void)fprintf(out, "Not found. %s", hint);
-    } else if (refuses_name && (route->console || is_private)) {
+    } else if (refuses_name && (route->text != NULL || is_private)) {
         page->status = 403;
         (void)fputs(CONSOLE_FOREIGN_TEXT "\n", out);
     } else if ((page->brief || (flags & PROM_HAS_BODY) != 0) && is_private) {
         /* The server does not authorize a request with a body, so that one ends here. */
         page->status = 400;
         (void)fputs("A request for this page must not have a body.\n", out);
+    } else if (route->text != NULL) {
+        page->content_type = route->type;
+        (void)fputs((const char *)route->text, out);
     } else {
         route->make(page, out, host);
     }

@@ -40,9 +40,6 @@ add_custom_target(streamit_manuals ALL DEPENDS ${manuals})
 
 # The table of commands also serves the completion. `streamit completion` has its scripts built in.
 target_sources(streamit PRIVATE commands.c complete.c)
-set(completions "${CMAKE_CURRENT_SOURCE_DIR}/completions")
-set_source_files_properties(complete.c PROPERTIES COMPILE_DEFINITIONS CLI_COMPLETIONS_DIR="${completions}"
-  OBJECT_DEPENDS "${completions}/streamit;${completions}/_streamit;${completions}/streamit.fish")
 install(FILES completions/streamit DESTINATION "${CMAKE_INSTALL_DATADIR}/bash-completion/completions")
 install(FILES completions/_streamit DESTINATION "${CMAKE_INSTALL_DATADIR}/zsh/site-functions")
 install(FILES completions/streamit.fish DESTINATION "${CMAKE_INSTALL_DATADIR}/fish/vendor_completions.d")

@@ -437,22 +437,21 @@ void cli_complete(struct cli *cli, int argc, char **argv)
 
 /* ---- the scripts ---- */
 
-#define SCRIPT(name, file)                                                                         \
-    __asm__(".pushsection .rodata\n.globl " #name "\n" #name ":\n"                                 \
-            ".incbin \"" CLI_COMPLETIONS_DIR "/" file "\"\n"                                       \
-            ".byte 0\n"                                                                            \
-            ".popsection\n")
-
-SCRIPT(cli_bash_script, "streamit");
-SCRIPT(cli_zsh_script, "_streamit");
-SCRIPT(cli_fish_script, "streamit.fish");
-__attribute__((visibility("hidden"))) extern const char cli_bash_script[], cli_zsh_script[],
-    cli_fish_script[];
+/* An old ccache overlooks changes of an embedded file, unless a source mentions __TIME__. */
+static const char bash_script[] = {
+#embed "completions/streamit" suffix(, 0)
+};
+static const char zsh_script[] = {
+#embed "completions/_streamit" suffix(, 0)
+};
+static const char fish_script[] = {
+#embed "completions/streamit.fish" suffix(, 0)
+};
 
 static int run_completion(struct cli *cli, int argc, char **argv)
 {
     static const char *const scripts[][2] = {
-        {"bash", cli_bash_script}, {"zsh", cli_zsh_script}, {"fish", cli_fish_script}};
+        {"bash", bash_script}, {"zsh", zsh_script}, {"fish", fish_script}};
     int status;
 
     cli->arguments = 1;

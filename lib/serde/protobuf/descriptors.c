@@ -64,11 +64,10 @@ static const struct {
     {"confluent.type.Decimal", FORM_DECIMAL},
 };
 
-__asm__(".pushsection .rodata\n"
-        "proto_builtin_begin: .incbin \"" PROTOBUF_BUILTIN_SET "\"\n"
-        "proto_builtin_end: .popsection\n");
-__attribute__((visibility("hidden"))) extern const uint8_t proto_builtin_begin[],
-    proto_builtin_end[];
+/* An old ccache overlooks changes of an embedded file, unless a source mentions __TIME__. */
+static const uint8_t builtin_set[] = {
+#embed PROTOBUF_BUILTIN_SET
+};
 
 static struct proto_schema *builtin; /* constant after builtin_load */
 
@@ -701,7 +700,7 @@ static void schema_link(struct proto_schema *schema)
 
 static void builtin_load(void)
 {
-    struct wire set = {proto_builtin_begin, proto_builtin_end, false};
+    struct wire set = {builtin_set, builtin_set + sizeof builtin_set, false};
 
     builtin = xcalloc(1, sizeof *builtin);
     for (struct wire_field file; wire_next(&set, &file);) {

@@ -21,7 +21,8 @@ add_executable(schema_registry_child child/builtin.cc child/link.cc child/main.c
 target_compile_definitions(schema_registry_child PRIVATE STREAMIT_SANITIZED=0)
 streamit_protobuf_builtin(schema_registry_child child/builtin.cc)
 target_compile_features(schema_registry_child PRIVATE cxx_std_23)
-target_compile_options(schema_registry_child PRIVATE -Wall -Wextra -Wshadow -Wconversion)
+target_compile_options(schema_registry_child PRIVATE -Wall -Wextra -Wshadow -Wconversion
+  $<$<CXX_COMPILER_ID:Clang>:-Wno-c23-extensions>) # for #embed
 target_include_directories(schema_registry_child SYSTEM PRIVATE "${CMAKE_CURRENT_BINARY_DIR}")
 target_link_libraries(schema_registry_child PRIVATE streamit_sdk PkgConfig::PROTOBUF)
 target_link_options(schema_registry_child PRIVATE -Wl,--as-needed)

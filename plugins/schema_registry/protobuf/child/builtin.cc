@@ -4,10 +4,10 @@
  */
 #include "child.h"
 
-__asm__(".pushsection .rodata\n"
-        "builtin_begin: .incbin \"" PROTOBUF_BUILTIN_SET "\"\n"
-        "builtin_end: .popsection\n");
-extern "C" __attribute__((visibility("hidden"))) const char builtin_begin[], builtin_end[];
+/* An old ccache overlooks changes of an embedded file, unless a source mentions __TIME__. */
+static const unsigned char builtin_set[] = {
+#embed PROTOBUF_BUILTIN_SET
+};
 
 bool is_well_known(const std::string &name)
 {
@@ -23,7 +23,7 @@ bool builtin_read(const std::string &name, File *file)
 {
     static pb::FileDescriptorSet builtin;
     if (builtin.file().empty()) {
-        (void)builtin.ParseFromArray(builtin_begin, static_cast<int>(builtin_end - builtin_begin));
+        (void)builtin.ParseFromArray(builtin_set, sizeof builtin_set);
     }
 
     for (const File &one : builtin.file()) {

@@ -16,19 +16,10 @@
 
 #include "codec/protobuf_reader.h"
 
-__asm__(".pushsection .rodata\n"
-        ".hidden rpc_descriptor_set_begin\n"
-        ".hidden rpc_descriptor_set_end\n"
-        ".global rpc_descriptor_set_begin\n"
-        ".global rpc_descriptor_set_end\n"
-        "rpc_descriptor_set_begin:\n"
-        ".incbin \"" RPC_DESCRIPTOR_SET "\"\n"
-        "rpc_descriptor_set_end:\n"
-        ".byte 0\n"
-        ".popsection\n");
-
-extern const uint8_t rpc_descriptor_set_begin[];
-extern const uint8_t rpc_descriptor_set_end[];
+/* An old ccache overlooks changes of an embedded file, unless a source mentions __TIME__. */
+static const uint8_t descriptor_set[] = {
+#embed RPC_DESCRIPTOR_SET
+};
 
 enum { NAME_MAX_LEN = 512 };
 
@@ -129,8 +120,7 @@ static bool defines(enum kind kind, const struct sti_slice *scope, const char *s
 
 static struct sti_slice descriptor_set(void)
 {
-    return sti_slice_borrow(rpc_descriptor_set_begin,
-                            (size_t)(rpc_descriptor_set_end - rpc_descriptor_set_begin));
+    return sti_slice_borrow(descriptor_set, sizeof descriptor_set);
 }
 
 bool rpc_descriptor_by_name(const char *file, struct sti_slice *out)
