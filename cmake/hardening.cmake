@@ -10,9 +10,8 @@ function(streamit_try_flags result)
   endif()
 endfunction()
 
-add_compile_options(-fstack-protector-strong)
+add_compile_options(-fstack-protector-strong -fstack-clash-protection)
 add_link_options(-Wl,-z,relro -Wl,-z,now)
-streamit_try_flags(STREAMIT_HAS_STACK_CLASH -fstack-clash-protection)
 streamit_try_flags(STREAMIT_HAS_CF_PROTECTION -fcf-protection)
 streamit_try_flags(STREAMIT_HAS_BRANCH_PROTECTION -mbranch-protection=standard)
 
@@ -20,8 +19,5 @@ streamit_try_flags(STREAMIT_HAS_BRANCH_PROTECTION -mbranch-protection=standard)
 # may have defined it already. Code that replaces a function of the C library must replace its __*_chk or __*_2 variant
 # too.
 if(NOT STREAMIT_SANITIZED AND CMAKE_BUILD_TYPE MATCHES "Rel")
-  streamit_try_flags(STREAMIT_HAS_FORTIFY_3 -U_FORTIFY_SOURCE -D_FORTIFY_SOURCE=3)
-  if(NOT STREAMIT_HAS_FORTIFY_3)
-    streamit_try_flags(STREAMIT_HAS_FORTIFY_2 -U_FORTIFY_SOURCE -D_FORTIFY_SOURCE=2)
-  endif()
+  add_compile_options(-U_FORTIFY_SOURCE -D_FORTIFY_SOURCE=3)
 endif()

@@ -53,9 +53,6 @@ target_compile_definitions(streamit_flags INTERFACE _GNU_SOURCE _FILE_OFFSET_BIT
 target_compile_options(streamit_flags INTERFACE -Wall -Wextra -Wshadow -Wconversion -Wstrict-prototypes
   -Wmissing-prototypes -Wpointer-arith -Wwrite-strings -Wformat=2 -Wundef
   -fno-strict-aliasing -fno-omit-frame-pointer)
-if(CMAKE_C_COMPILER_ID STREQUAL "Clang")
-  target_compile_options(streamit_flags INTERFACE -Wno-gnu-zero-variadic-macro-arguments)
-endif()
 
 set(STREAMIT_SANITIZED OFF)
 foreach(pair "ASAN;address" "UBSAN;undefined" "TSAN;thread")

@@ -1,4 +1,5 @@
 /* catalog.c -- dispatches commands, applies those about topics, and writes and reads snapshots. */
+#include <stdckdint.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
@@ -469,11 +470,12 @@ static int apply_producer_ids(struct catalog_image *next,
                            (long long)next->next_producer_id, (long long)c->first);
     }
 
-    if (c->count < 1 || c->count > INT64_MAX - c->first) {
+    int64_t end;
+    if (c->count < 1 || ckd_add(&end, c->first, c->count)) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a block of %d producer ids", c->count);
     }
 
-    next->next_producer_id = c->first + c->count;
+    next->next_producer_id = end;
     return STI_OK;
 }
 

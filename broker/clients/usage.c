@@ -61,7 +61,7 @@ struct client {
 
     const char *address, *listener; /* in `key`, like the names in `usage` */
     size_t key_len;
-    char key[];
+    char key[] __attribute__((counted_by(key_len)));
 };
 
 /* ---- the table ------------------------------------------------------------------------------ */

@@ -20,7 +20,7 @@ struct batch {
     int32_t leader_epoch;
     uint64_t added_us;
     size_t len;
-    uint8_t data[];
+    uint8_t data[] __attribute__((counted_by(len)));
 };
 
 static struct batch *batch_of(struct list_node *node)

@@ -45,7 +45,7 @@ struct check {
     double weight;
     uint64_t asked_us;
     size_t strings_size;
-    char strings[];
+    char strings[] __attribute__((counted_by(strings_size)));
 };
 
 struct referral {
@@ -162,13 +162,13 @@ static struct check *check_new(const struct sti_login *login)
     const struct sti_credentials *from = login->credentials;
     size_t size = strlen(from->identity) + strlen(login->request->peer) + from->secret_len + 3;
     struct check *check = xcalloc(1, sizeof *check + size);
+    check->strings_size = size;
 
     char *user = check->strings;
     char *peer = stpcpy(user, from->identity) + 1;
     char *secret = stpcpy(peer, login->request->peer) + 1;
     memcpy(secret, from->secret, from->secret_len);
 
-    check->strings_size = size;
     check->call = (struct sti_verification){.struct_size = sizeof check->call,
                                             .flags = STI_VERIFY_REFUSAL_IS_FINAL,
                                             .user = user,

@@ -2,6 +2,7 @@
 #include "kernel/plugin/interfaces.h"
 
 #include <inttypes.h>
+#include <stdcountof.h>
 
 #include "streamit/assignment.h"
 #include "streamit/auth.h"
@@ -25,11 +26,7 @@ enum { ID_MAX = 64 };
     {                                                                                              \
 #slot, offsetof(struct type, slot), 0                                                      \
     }
-#define SLOT_WITH(type, slot, promise)                                                             \
-    {                                                                                              \
-#slot, offsetof(struct type, slot), (promise)                                              \
-    }
-#define COUNT(array) (sizeof(array) / sizeof((array)[0]))
+#define SLOT_WITH(type, slot, promise) {#slot, offsetof(struct type, slot), (promise)}
 
 static const struct kernel_slot storage_slots[] = {
     SLOT(sti_storage, open),
@@ -121,11 +118,15 @@ enum { ONE, MANY }; /* ONE: a plugin that needs the interface must choose one pr
 /* `last` is the last slot of the vtable in the minor `oldest`. Later slots are optional, so older
  * plugins still load. */
 #define INTERFACE(name, lower, oldest, last, binds, swap)                                          \
-    {                                                                                              \
-        STI_##name##_ID, STI_##name##_MAJOR, STI_##name##_MINOR, (oldest),                         \
-            offsetof(struct sti_##lower, last) + sizeof(void *), lower##_slots,                    \
-            COUNT(lower##_slots), (binds) == ONE, KERNEL_SWAP_##swap                               \
-    }
+    {STI_##name##_ID,                                                                              \
+     STI_##name##_MAJOR,                                                                           \
+     STI_##name##_MINOR,                                                                           \
+     (oldest),                                                                                     \
+     offsetof(struct sti_##lower, last) + sizeof(void *),                                          \
+     lower##_slots,                                                                                \
+     countof(lower##_slots),                                                                       \
+     (binds) == ONE,                                                                               \
+     KERNEL_SWAP_##swap}
 
 static const struct kernel_interface interfaces[] = {
     INTERFACE(STORAGE, storage, 0, blob_get, MANY, ADD_REMOVE),
@@ -147,12 +148,12 @@ static const struct kernel_interface interfaces[] = {
 
 const struct kernel_interface *kernel_interface_at(size_t index)
 {
-    return index < COUNT(interfaces) ? &interfaces[index] : NULL;
+    return index < countof(interfaces) ? &interfaces[index] : NULL;
 }
 
 const struct kernel_interface *kernel_interface_find(const char *id)
 {
-    for (size_t i = 0; i < COUNT(interfaces); i++) {
+    for (size_t i = 0; i < countof(interfaces); i++) {
         if (strcmp(interfaces[i].id, id) == 0) {
             return &interfaces[i];
         }

@@ -9,13 +9,7 @@
 
 #include <stddef.h>
 
-#if defined(__SANITIZE_ADDRESS__) /* gcc */
-#define POISON_ENABLED 1
-#elif defined(__has_feature) /* clang */
 #define POISON_ENABLED __has_feature(address_sanitizer)
-#else
-#define POISON_ENABLED 0
-#endif
 
 #if POISON_ENABLED
 #include <sanitizer/asan_interface.h>

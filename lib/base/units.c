@@ -4,6 +4,7 @@
 #include <ctype.h>
 #include <errno.h>
 #include <inttypes.h>
+#include <stdckdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -169,14 +170,14 @@ static bool suffixed_parse(const struct family *family, const char *text, int64_
     bool overflows = false;
     for (const char *at = text; at < end; at++) {
         if (*at != '.') {
-            overflows = overflows || __builtin_mul_overflow(value, 10u, &value) ||
-                        __builtin_add_overflow(value, *at - '0', &value);
+            overflows =
+                overflows || ckd_mul(&value, value, 10u) || ckd_add(&value, value, *at - '0');
         }
     }
     for (size_t i = 0; i < fraction; i++) {
         divisor *= 10;
     }
-    if (overflows || __builtin_mul_overflow(value, factor, &value) || value / divisor > INT64_MAX) {
+    if (overflows || ckd_mul(&value, value, factor) || value / divisor > INT64_MAX) {
         return false;
     }
 

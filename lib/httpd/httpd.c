@@ -2,6 +2,7 @@
 #include "httpd.h"
 
 #include <arpa/inet.h>
+#include <gnutls/abstract.h>
 #include <netinet/tcp.h>
 #include <string.h>
 #include <strings.h>
@@ -235,7 +236,9 @@ static bool address_show(int fd, const char *configured, char out[HTTPD_ADDRESS_
 
 /* libmicrohttpd does not start without a source of certificates. This one fails every handshake;
  * httpd_connection_encrypt replaces it by the files that are in use at that time. */
-static int no_certificate(void)
+static int no_certificate(gnutls_session_t, const gnutls_datum_t *, int,
+                          const gnutls_pk_algorithm_t *, int, gnutls_pcert_st **, unsigned *,
+                          gnutls_privkey_t *)
 {
     return -1;
 }

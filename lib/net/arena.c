@@ -1,6 +1,7 @@
 /* arena.c -- allocates from a chain of blocks, and frees all of them at once. */
 #include "arena.h"
 
+#include <stdckdint.h>
 #include <stdint.h>
 #include <stdlib.h>
 #include <string.h>
@@ -116,7 +117,7 @@ void *net_arena_alloc_raw(struct net_arena *arena, size_t len)
 void *net_arena_alloc(struct net_arena *arena, size_t count, size_t size)
 {
     size_t len;
-    if (__builtin_mul_overflow(count, size, &len)) {
+    if (ckd_mul(&len, count, size)) {
         return NULL;
     }
 

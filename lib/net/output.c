@@ -68,7 +68,7 @@ struct file_copy {
     struct net_mark mark;
     struct net *net;
     uint64_t len;
-    uint8_t data[];
+    uint8_t data[] __attribute__((counted_by(len)));
 };
 
 /* ---- queue ----------------------------------------------------------------------------------- */
@@ -180,6 +180,7 @@ bool net_out_slice(struct net_conn *conn, const struct sti_slice *slice, uint64_
 
     /* The piece is below SENDFILE_MIN. As a copy, it leaves in one sendmsg with its neighbours. */
     struct file_copy *copy = xmalloc(sizeof *copy + (size_t)len);
+    copy->len = len;
     int error = read_file(slice->fd, in_file.file_pos, copy->data, (size_t)len, true);
     if (error == EAGAIN) {
         free(copy);
@@ -193,7 +194,6 @@ bool net_out_slice(struct net_conn *conn, const struct sti_slice *slice, uint64_
     }
 
     copy->net = conn->net;
-    copy->len = len;
     (void)atomic_fetch_add(&conn->net->file_copy_bytes, len);
     add_memory(conn, copy->data, len);
     net_out_mark(conn, &copy->mark, file_copy_free);

@@ -214,7 +214,7 @@ struct incoming {
     struct sti_peer_incoming *call; /* NULL: a Raft message, which is acknowledged already */
     int32_t from_node;
     size_t len;
-    uint8_t bytes[];
+    uint8_t bytes[] __attribute__((counted_by(len)));
 };
 
 /* True if `sender` may use this node id and Raft id; a refusal is audited. An unknown Raft id is

@@ -5,6 +5,7 @@
  * one byte with its length. The name of each document is taken from its content, as a writer of the
  * store could choose it. What is accepted must be safe for the arithmetic of the other files.
  */
+#include <stdckdint.h>
 #include <string.h>
 
 #include "broker/tiering/internal.h"
@@ -79,9 +80,9 @@ static void objects_check(const struct tier_manifest *manifest)
         FUZZ_EXPECT(0 <= object->start && object->start < object->end);
         FUZZ_EXPECT(object->end < INT64_MAX - INT32_MAX);
         FUZZ_EXPECT(i == 0 || manifest->objects[i - 1].end < object->end);
-        FUZZ_EXPECT(!__builtin_add_overflow(bytes, object->bytes, &bytes) && bytes < INT64_MAX);
-        FUZZ_EXPECT(!__builtin_add_overflow(count, MAX(object->page_objects, 1), &count));
-        FUZZ_EXPECT(!__builtin_sub_overflow(NOW_MS, object->time_ms, &age_ms));
+        FUZZ_EXPECT(!ckd_add(&bytes, bytes, object->bytes) && bytes < INT64_MAX);
+        FUZZ_EXPECT(!ckd_add(&count, count, MAX(object->page_objects, 1)));
+        FUZZ_EXPECT(!ckd_sub(&age_ms, NOW_MS, object->time_ms));
     }
 }
 
@@ -94,8 +95,8 @@ static void head_check(const struct tier_manifest *manifest)
     FUZZ_EXPECT(0 <= row->start && row->start <= row->end && row->end < INT64_MAX - INT32_MAX);
     FUZZ_EXPECT(row->version < INT64_MAX && row->epoch < INT32_MAX - 2 * CATALOG_RECOVERED_EPOCHS);
     FUZZ_EXPECT(row->first_bytes <= row->bytes && row->bytes < INT64_MAX);
-    FUZZ_EXPECT(!__builtin_sub_overflow(NOW_MS, row->time_ms, &age_ms));
-    FUZZ_EXPECT(!__builtin_sub_overflow(NOW_MS, row->first_timestamp, &age_ms));
+    FUZZ_EXPECT(!ckd_sub(&age_ms, NOW_MS, row->time_ms));
+    FUZZ_EXPECT(!ckd_sub(&age_ms, NOW_MS, row->first_timestamp));
     FUZZ_EXPECT(0 <= m->partition && m->partition < m->partition_count);
 
     for (size_t i = 0; i < m->n_folders; i++) {

@@ -70,17 +70,14 @@ class Hardening(unittest.TestCase):
                 self.assertRegex(headers, expected, path)
 
     def test_compiler_options(self):
-        expected = {"-fstack-protector-strong"} | {
+        expected = {"-fstack-protector-strong", "-fstack-clash-protection", "-D_FORTIFY_SOURCE=3"} | {
             flag
             for flag, check in (
-                ("-fstack-clash-protection", "STACK_CLASH"),
                 ("-fcf-protection", "CF_PROTECTION"),
                 ("-mbranch-protection=standard", "BRANCH_PROTECTION"),
-                ("-D_FORTIFY_SOURCE=3", "FORTIFY_3"),
             )
             if cached("STREAMIT_HAS_" + check)
         }
-        self.assertIn("-fstack-clash-protection", expected)
         with open(os.path.join(BUILD, "compile_commands.json"), encoding="utf-8") as file:
             for entry in json.load(file):
                 self.assertLessEqual(expected, set(entry["command"].split()), entry["file"])
@@ -88,8 +85,7 @@ class Hardening(unittest.TestCase):
     def test_the_daemon_calls_the_checks(self):
         imported = symbols("--undefined-only", os.path.join(BUILD, "bin", "streamitd"))
         self.assertIn("__stack_chk_fail", imported)
-        if cached("STREAMIT_HAS_FORTIFY_3"):
-            self.assertIn("__snprintf_chk", imported)
+        self.assertIn("__snprintf_chk", imported)
 
     def test_no_fortified_call_bypasses_a_replaced_function(self):
         fortified = {

@@ -505,7 +505,7 @@ struct peer_request {
     struct sti_peer_call call;
     struct group_offset_query *query;
     uint32_t count;
-    struct group_log_offset *entries[];
+    struct group_log_offset *entries[] __attribute__((counted_by(count)));
 };
 
 /* Count one part of a query as complete. The last part posts the query to its strand. If a client
@@ -755,6 +755,7 @@ static void query_node(struct group_offset_query *query, int32_t *leaders, int32
         entries = lookup->entries;
     } else {
         req = xcalloc(1, sizeof *req + count * sizeof req->entries[0]);
+        req->count = count;
         entries = req->entries;
     }
 
@@ -772,7 +773,6 @@ static void query_node(struct group_offset_query *query, int32_t *leaders, int32
         lookup_start(lookup, query->request != NULL ? query->request : &lookup->request);
     } else {
         req->query = query;
-        req->count = count;
         atomic_fetch_add(&query->pending, 1);
         if (!peer_request_send(req, node)) {
             free(req);

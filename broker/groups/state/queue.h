@@ -63,7 +63,7 @@ struct group_queue_state {
 struct group_queue_shelf {
     uint32_t len;
     bool unsure; /* a commit has failed, so the log may have another shelf, or none */
-    uint8_t data[];
+    uint8_t data[] __attribute__((counted_by(len)));
 };
 
 /* A state, and who has written it: see struct group_queue_store. */

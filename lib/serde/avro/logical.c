@@ -1,6 +1,7 @@
 /* logical.c -- writes and parses the values of Avro's logical types. */
 #include <ctype.h>
 #include <endian.h>
+#include <stdckdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/param.h>
@@ -83,8 +84,7 @@ bool logical_parse_time(const struct avro_type *type, const struct jnode *string
         seconds++;
         fraction -= time->per_second;
     }
-    return !__builtin_mul_overflow(seconds, time->per_second, out) &&
-           !__builtin_add_overflow(*out, fraction, out);
+    return !ckd_mul(out, seconds, time->per_second) && !ckd_add(out, *out, fraction);
 }
 
 /* ---- decimals ------------------------------------------------------------------------------- */

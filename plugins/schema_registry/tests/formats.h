@@ -10,8 +10,6 @@
 
 #include "../format.h"
 
-#define COUNT(array) (sizeof(array) / sizeof *(array))
-
 /* A change from `old` to `new` at the level BACKWARD. */
 struct change {
     const char *old, *new;

@@ -1,6 +1,7 @@
 /* test_avro.c -- the format Avro: what the verdicts of test_verdicts.c do not cover. */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdint.h>
 
@@ -43,7 +44,7 @@ static void test_stored_text(void **state)
     };
 
     (void)state;
-    for (size_t i = 0; i < COUNT(rows); i++) {
+    for (size_t i = 0; i < countof(rows); i++) {
         assert_stored(&sr_avro, rows[i][0], plain, rows[i][1]);
     }
     assert_stored(&sr_avro, FIXED("F", "1,'z':{'b':1,'a':2},'y':0,'aliases':['B','A']"), normalize,
@@ -58,7 +59,7 @@ static void test_docs_and_defaults_count_for_identity(void **state)
     struct sr_schema *first = parse(&sr_avro, DEFAULT("'int'", "1"), plain);
 
     (void)state;
-    for (size_t i = 0; i < COUNT(texts); i++) {
+    for (size_t i = 0; i < countof(texts); i++) {
         struct sr_schema *other = parse(&sr_avro, texts[i], plain);
         struct sr_budget budget = SR_BUDGET_FULL;
         bool same = false;
@@ -113,7 +114,7 @@ static void test_invalid_schemas(void **state)
     };
 
     (void)state;
-    for (size_t i = 0; i < COUNT(rows); i++) {
+    for (size_t i = 0; i < countof(rows); i++) {
         assert_refused(&sr_avro, rows[i][0], plain, rows[i][1]);
     }
     assert_stored(&sr_avro, NAMED("a-b", ""), (struct sr_input){.stored = true}, NAMED("a-b", ""));
@@ -152,10 +153,10 @@ static void test_defaults_are_checked_with_normalize(void **state)
     const struct sr_input stored = {.normalize = true, .stored = true};
 
     (void)state;
-    for (size_t i = 0; i < COUNT(valid); i++) {
+    for (size_t i = 0; i < countof(valid); i++) {
         assert_stored(&sr_avro, valid[i], normalize, valid[i]);
     }
-    for (size_t i = 0; i < COUNT(invalid); i++) {
+    for (size_t i = 0; i < countof(invalid); i++) {
         assert_refused(&sr_avro, invalid[i], normalize, "field 'a': the default is not a value");
         assert_stored(&sr_avro, invalid[i], plain, invalid[i]);
         assert_stored(&sr_avro, invalid[i], stored, invalid[i]);
@@ -198,7 +199,7 @@ static void test_resolution(void **state)
     };
 
     (void)state;
-    assert_changes(&sr_avro, changes, COUNT(changes));
+    assert_changes(&sr_avro, changes, countof(changes));
 }
 
 /* S is first compared while x.A is assumed to read A. That fails, and y.A reads A instead. The
@@ -242,7 +243,7 @@ static void test_nesting_is_limited(void **state)
     };
 
     (void)state;
-    for (size_t i = 0; i < COUNT(levels); i++) {
+    for (size_t i = 0; i < countof(levels); i++) {
         char *deepest = nest(levels[i][0], "'int'", levels[i][1], SR_DEPTH_MAX);
         char *deeper = nest(levels[i][0], "'int'", levels[i][1], SR_DEPTH_MAX + 1);
 
@@ -271,7 +272,7 @@ static void test_large_schemas_are_compared(void **state)
     };
 
     (void)state;
-    for (size_t i = 0; i < COUNT(texts); i++) {
+    for (size_t i = 0; i < countof(texts); i++) {
         assert_verdict(parse(&sr_avro, texts[i], plain), parse(&sr_avro, texts[i], plain), NULL);
         free(texts[i]);
     }

@@ -2,6 +2,7 @@
  */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdint.h>
 
@@ -29,7 +30,7 @@ static void assert_widenings(const struct widening *rows, size_t count)
     for (const struct widening *row = rows; row < rows + count; row++) {
         const struct change changes[] = {{row->narrow, row->wide, NULL},
                                          {row->wide, row->narrow, row->message}};
-        assert_changes(format, changes, COUNT(changes));
+        assert_changes(format, changes, countof(changes));
     }
 }
 
@@ -66,7 +67,7 @@ static void test_invalid_schemas(void **state)
     };
 
     (void)state;
-    for (size_t i = 0; i < COUNT(rows); i++) {
+    for (size_t i = 0; i < countof(rows); i++) {
         assert_refused(format, rows[i][0], plain, rows[i][1]);
         assert_verdict(parse(format, rows[i][0], stored), parse(format, rows[i][0], stored), NULL);
     }
@@ -101,7 +102,7 @@ static void test_numbers_and_strings(void **state)
     };
 
     (void)state;
-    assert_widenings(rows, COUNT(rows));
+    assert_widenings(rows, countof(rows));
 }
 
 static void test_arrays(void **state)
@@ -119,7 +120,7 @@ static void test_arrays(void **state)
     };
 
     (void)state;
-    assert_widenings(rows, COUNT(rows));
+    assert_widenings(rows, countof(rows));
 }
 
 static void test_objects(void **state)
@@ -163,8 +164,8 @@ static void test_objects(void **state)
     };
 
     (void)state;
-    assert_widenings(rows, COUNT(rows));
-    assert_changes(format, changes, COUNT(changes));
+    assert_widenings(rows, countof(rows));
+    assert_changes(format, changes, countof(changes));
 }
 
 static void test_combinations(void **state)
@@ -190,8 +191,8 @@ static void test_combinations(void **state)
     };
 
     (void)state;
-    assert_widenings(rows, COUNT(rows));
-    assert_changes(format, changes, COUNT(changes));
+    assert_widenings(rows, countof(rows));
+    assert_changes(format, changes, countof(changes));
 }
 
 static void test_other_keywords_must_stay(void **state)
@@ -211,7 +212,7 @@ static void test_other_keywords_must_stay(void **state)
     };
 
     (void)state;
-    assert_changes(format, changes, COUNT(changes));
+    assert_changes(format, changes, countof(changes));
 }
 
 static void test_refs_inside_a_schema(void **state)
@@ -237,7 +238,7 @@ static void test_refs_inside_a_schema(void **state)
     };
 
     (void)state;
-    assert_widenings(rows, COUNT(rows));
+    assert_widenings(rows, countof(rows));
 }
 
 static void test_references(void **state)
@@ -261,7 +262,7 @@ static void test_references(void **state)
         inputs[i].reference_count = 2;
     }
 
-    for (size_t i = 0; i < COUNT(texts); i++) {
+    for (size_t i = 0; i < countof(texts); i++) {
         assert_stored(format, texts[i], inputs[0], texts[i]);
         assert_refused(format, texts[i], plain, "add a reference");
         assert_verdict(parse(format, texts[i], inputs[1]), parse(format, texts[i], inputs[0]),
@@ -302,7 +303,7 @@ static void test_large_schemas_are_compared(void **state)
     };
 
     (void)state;
-    for (size_t i = 0; i < COUNT(texts); i++) {
+    for (size_t i = 0; i < countof(texts); i++) {
         assert_verdict(parse(format, texts[i], plain), parse(format, texts[i], plain), NULL);
         free(texts[i]);
     }

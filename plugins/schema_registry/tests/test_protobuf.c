@@ -1,6 +1,7 @@
 /* test_protobuf.c -- the format Protobuf, with its real child program. */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdint.h>
 
@@ -159,7 +160,7 @@ static void test_invalid_schemas_are_refused_with_their_place(void **state)
     };
 
     (void)state;
-    for (size_t i = 0; i < COUNT(cases); i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         assert_refused(pb, cases[i][0], plain, cases[i][1]);
     }
     pb->free(parse(pb, P3 "import 'a.proto';", (struct sr_input){.stored = true}));
@@ -248,7 +249,7 @@ static void test_a_message_names_the_field_and_the_rule(void **state)
     };
 
     (void)state;
-    assert_changes(pb, changes, COUNT(changes));
+    assert_changes(pb, changes, countof(changes));
 }
 
 /* A schema that reaches the file `inner` through another reference. */

@@ -3,16 +3,7 @@
 #ifndef STREAMIT_TRANSPORT_GRPC_CORE_THREAD_CHECK_H
 #define STREAMIT_TRANSPORT_GRPC_CORE_THREAD_CHECK_H
 
-#if defined(__has_feature)
 #if __has_feature(thread_sanitizer)
-#define GRPCCORE_THREAD_CHECK 1
-#endif
-#endif
-#if defined(__SANITIZE_THREAD__)
-#define GRPCCORE_THREAD_CHECK 1
-#endif
-
-#ifdef GRPCCORE_THREAD_CHECK
 void __tsan_acquire(void *address);
 void __tsan_release(void *address);
 #define grpccore_thread_release(tag) __tsan_release(tag)

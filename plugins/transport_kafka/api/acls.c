@@ -3,6 +3,7 @@
  * Kafka's literal name x is the rule's name x, its prefixed name x is "x*", and the literal "*" is
  * "*". The cluster is called "kafka-cluster". A host other than "*" follows the principal.
  */
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
@@ -11,7 +12,6 @@
 #include "lib/base/principal.h"
 
 #define CLUSTER_NAME "kafka-cluster"
-#define COUNT(array) ((int)(sizeof(array) / sizeof *(array)))
 
 /* Kafka's numbers. In a filter, 1 stands for any value. */
 enum { ANY = 1 };
@@ -255,12 +255,12 @@ static void on_found(void *arg, uint32_t filter, const struct sti_acl *acl)
     access->no_memory |= name == NULL || principal == NULL;
     found->filter = filter;
     found->acl = (struct kafka_delete_acls_response_matching_acls){
-        .resource_type = number_of(resources, COUNT(resources), acl->resource),
+        .resource_type = number_of(resources, (int)countof(resources), acl->resource),
         .resource_name = name,
         .pattern_type = prefixed ? PREFIXED : LITERAL,
         .principal = principal,
         .host = host == NULL ? "*" : kafka_access_text(access, "", host, ""),
-        .operation = number_of(operations, COUNT(operations), acl->operation),
+        .operation = number_of(operations, (int)countof(operations), acl->operation),
         .permission_type = acl->deny ? DENY : ALLOW};
 }
 

@@ -1,6 +1,8 @@
 /* messages.c -- the descriptors of all tables, and the defaults of fields. */
 #include "messages.h"
 
+#include <stdckdint.h>
+
 #include "members.h"
 
 /* clang-format off */
@@ -185,7 +187,7 @@ bool kafka_member_is_default(const struct kafka_field *field, const uint8_t *mem
 void *kafka_new(struct net_arena *arena, const struct kafka_type *type, size_t count)
 {
     size_t len;
-    if (__builtin_mul_overflow(count, type->size, &len)) {
+    if (ckd_mul(&len, count, type->size)) {
         return NULL;
     }
 

@@ -7,6 +7,7 @@
  */
 #include "records_decode.h"
 
+#include <stdckdint.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -85,10 +86,9 @@ static bool reserve(struct writer *w, size_t more)
 
     size_t capacity = w->capacity == 0 ? FIRST_BYTES : w->capacity;
     while (capacity - w->len < more) {
-        if (capacity > SIZE_MAX / 2) {
+        if (ckd_mul(&capacity, capacity, 2)) {
             return false;
         }
-        capacity *= 2;
     }
 
     struct block *block = realloc(w->block, sizeof *block + capacity);

@@ -10,6 +10,7 @@
  */
 #include "records_encode.h"
 
+#include <stdckdint.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
@@ -60,13 +61,12 @@ static bool reserve(void **array, size_t *capacity, size_t wanted, size_t size)
         return true;
     }
 
-    /* Double the size, unless that would overflow. */
-    size_t larger = wanted > SIZE_MAX / 2 / size ? wanted : wanted * 2;
-    if (larger > SIZE_MAX / size) {
+    size_t larger, bytes;
+    if (ckd_mul(&larger, wanted, 2) || ckd_mul(&bytes, larger, size)) {
         return false;
     }
 
-    void *grown = realloc(*array, larger * size);
+    void *grown = realloc(*array, bytes);
     if (grown == NULL) {
         return false;
     }
