@@ -1,5 +1,8 @@
-cmake_minimum_required(VERSION 3.25...4.4)
+include(cmake/require.cmake)
+streamit_require(cmake CMAKE "${CMAKE_COMMAND}")
+cmake_minimum_required(VERSION 4.4)
 project(streamit VERSION 0.7.0 DESCRIPTION "A distributed commit log" LANGUAGES C)
+streamit_require(cc CC "${CMAKE_C_COMPILER}${CMAKE_C_COMPILER_ARG1}")
 
 list(PREPEND CMAKE_MODULE_PATH "${CMAKE_CURRENT_SOURCE_DIR}/cmake")
 include(streamit)

@@ -7,12 +7,16 @@
 # http://localhost:9090/, and the schema registry on port 8081. It reads Kafka's KAFKA_* variables. Options go to
 # streamitd: --set PATH=VALUE. Other arguments are a command to run. See docs/guides/deploy.md.
 
+FROM mambaorg/micromamba:2 AS micromamba
+
 # Debian 13, because the mirror and the forwarder need librdkafka 2.6.1 for a SCRAM login to Kafka 4.
 FROM debian:trixie-slim AS build
 WORKDIR /src
-# The packages first: they change less often than the source.
-COPY tools/install-deps.sh tools/packages.txt tools/
-RUN tools/install-deps.sh build
+# The tools and packages first: they change less often than the source.
+COPY --from=micromamba /bin/micromamba /usr/local/bin/
+COPY tools/install-deps.sh tools/packages.txt tools/toolchain.sh tools/
+ENV PATH=/opt/streamit-tools/bin:/usr/local/bin:/usr/sbin:/usr/bin
+RUN tools/install-deps.sh toolchain && tools/toolchain.sh install /opt/streamit-tools && tools/install-deps.sh build
 COPY . .
 RUN cmake -S . -B build -G Ninja && ninja -C build programs \
  && DESTDIR=/image cmake --install build --prefix /usr --strip \

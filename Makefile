@@ -119,7 +119,7 @@ coverage: deps-test deps-slow ## run the quick and slow tests, and report the li
 
 # Built with clang, libFuzzer, AddressSanitizer and UBSan.
 fuzz: deps-build deps-lint ## run the fuzzers, FUZZ_S=60 seconds each
-	@$(call variant,fuzz,-DCMAKE_C_COMPILER=clang -DSTREAMIT_FUZZ=ON,fuzzers)
+	@$(call variant,fuzz,-DCMAKE_C_COMPILER=clang-22 -DSTREAMIT_FUZZ=ON,fuzzers)
 	@tests/fuzz/run.sh $(BUILD)-fuzz $(FUZZ_S)
 
 demo: build deps-python ## kill nodes of a cluster under load: no record is lost (1 min, plus the build)
@@ -174,6 +174,12 @@ deb: deps-deb build ## build Debian packages into build/deb/
 
 clean: ## remove the build folders
 	rm -rf $(BUILD) $(addprefix $(BUILD)-,arm64 asan coverage faults fuzz previous tsan)
+
+# These would install packages before anything has checked the compiler.
+.PHONY: toolchain
+deps-slow test-full: toolchain
+toolchain:
+	@tools/toolchain.sh check
 
 deps-build:
 	@tools/install-deps.sh build

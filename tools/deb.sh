@@ -24,7 +24,7 @@ streamit ($version) unstable; urgency=medium
 END
 
 cd "$work"
-if ! STREAMIT_BUILD=$build dpkg-buildpackage -b -us -uc > ../build.log 2>&1; then
+if ! STREAMIT_BUILD=$build dpkg-buildpackage -b -us -uc --ignore-builtin-builddeps > ../build.log 2>&1; then
     tail -n 40 ../build.log
     echo "deb: failed; the whole log is $build/deb/build.log" >&2
     exit 1

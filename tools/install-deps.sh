@@ -10,6 +10,7 @@
 # older one in main. If no source of this machine has that suite, one is added, with the mirror that Debian's own
 # packages come from. It installs what it can get, and names the rest. Its status is 0 if only packages of the purpose
 # `build` are then missing, because CMake knows which of them the build can do without.
+# For the purposes `build` and `client`, it first checks the compiler and CMake.
 # STREAMIT_SKIP_DEPS=1 skips it, for systems whose packages are managed in another way.
 set -eu
 
@@ -66,10 +67,14 @@ fi
 if [ "${STREAMIT_SKIP_DEPS:-0}" = 1 ]; then
     exit 0
 fi
+case "$mode: $* " in
+install:*" build "*) "$here/toolchain.sh" check ;;
+install:*" client "*) "$here/toolchain.sh" check cmake cc ;;
+esac
 if ! command -v dpkg-query > /dev/null || ! command -v apt-get > /dev/null; then
-    for program in cc cmake ninja pkg-config; do # CMake then names the libraries that are missing
+    for program in ninja pkg-config; do # CMake then names the libraries that are missing
         if ! command -v "$program" > /dev/null; then
-            echo "install-deps: install a C compiler, CMake, Ninja and pkg-config. On Fedora: sudo dnf install gcc cmake ninja-build pkgconf" >&2
+            echo "install-deps: install Ninja and pkg-config. On Fedora: sudo dnf install ninja-build pkgconf" >&2
             exit 1
         fi
     done

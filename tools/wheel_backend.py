@@ -32,6 +32,10 @@ def check_system() -> None:
     if shutil.which("apt-get") is None:
         fail("StreamIt's wheel is built from Debian's packages, and this system has no apt-get.", OTHER_WAY)
 
+    tools = subprocess.run([ROOT / "tools/toolchain.sh", "check"], capture_output=True, text=True, check=False)
+    if tools.returncode != 0:
+        fail(tools.stderr.rstrip(), OTHER_WAY)
+
     query = [str(ROOT / "tools/install-deps.sh"), "--missing", "build", "dist"]
     missing = subprocess.check_output(query, text=True).split()
     if missing:

@@ -21,11 +21,10 @@ jobs:
         include:
           - {target: test, system: "debian:13"}
     steps:
-      - name: make and git, all that a bare machine is expected to have
+      - name: make and git, which a bare machine lacks
         run: apt-get update && apt-get install -y --no-install-recommends make git ca-certificates
       - uses: actions/checkout@fbc6f3992d24b796d5a048ff273f7fcc4a7b6c09 # v5.1.0
         with:
           fetch-depth: 0 # lint compares with the commit in tools/lint-baseline.txt
-      - name: the checkout belongs to another user than the container's
-        run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: ./.github/actions/tools
       - run: make ${{ matrix.target }} STRICT=ON

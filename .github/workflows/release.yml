@@ -19,13 +19,11 @@ jobs:
     steps:
       - run: apt-get update && apt-get install -y --no-install-recommends make git ca-certificates
       - uses: actions/checkout@fbc6f3992d24b796d5a048ff273f7fcc4a7b6c09 # v5.1.0
-      - name: the checkout belongs to another user than the container's
-        run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: ./.github/actions/tools
       - name: the tag names the version of the source
         run: grep -F "project(streamit VERSION ${GITHUB_REF_NAME#v} " CMakeLists.txt
       - run: make test dist wheel deb STRICT=ON
       - run: tests/deploy/test_archive.py Unpacked
-      - run: apt-get install -y --no-install-recommends python3-pip python3-pytest
       - run: tests/deploy/test_wheel.py Installed
       - run: mkdir release && cp build/dist/* build/deb/*.deb release
       - uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0

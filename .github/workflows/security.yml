@@ -23,8 +23,9 @@ jobs:
           - language: python
             build: none
     steps:
-      - run: apt-get update && apt-get install -y --no-install-recommends make git ca-certificates python3
+      - run: apt-get update && apt-get install -y --no-install-recommends make git ca-certificates
       - uses: actions/checkout@fbc6f3992d24b796d5a048ff273f7fcc4a7b6c09 # v5.1.0
+      - uses: ./.github/actions/tools
       - uses: github/codeql-action/init@8aad20d150bbac5944a9f9d289da16a4b0d87c1e # v4.36.2
         with:
           languages: ${{ matrix.language }}

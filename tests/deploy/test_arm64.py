@@ -17,7 +17,7 @@ import unittest
 import containers
 import harness
 
-TOOLS = ("aarch64-linux-gnu-gcc", "aarch64-linux-gnu-g++", "qemu-aarch64", "mmdebstrap")
+TOOLS = ("clang-22", "ld.lld-22", "qemu-aarch64", "mmdebstrap")
 BUILD = harness.BUILD + "-arm64"
 SYSROOT = os.path.join(BUILD, "sysroot")
 QEMU = ["qemu-aarch64", "-cpu", "neoverse-n1", "-L", SYSROOT]
@@ -25,7 +25,7 @@ QEMU = ["qemu-aarch64", "-cpu", "neoverse-n1", "-L", SYSROOT]
 
 def make_sysroot():
     wanted = subprocess.check_output(
-        [os.path.join(harness.ROOT, "tools/install-deps.sh"), "--print", "build"], text=True
+        [os.path.join(harness.ROOT, "tools/install-deps.sh"), "--print", "build", "sysroot"], text=True
     ).split()
     libraries = [package for package in wanted if "-dev" in package]
     release, mirror = containers.debian_source()

@@ -3,6 +3,7 @@
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 import unittest
@@ -42,7 +43,8 @@ class FromUrl(harness.TestCase):
     def as_user(self, *command, status=0):
         """The output of a command, for which the checkout is empty."""
         hide = ["unshare", "--mount", "sh", "-c", 'mount -t tmpfs tmpfs "$0" && exec "$@"', harness.ROOT]
-        environment = {"PATH": os.defpath, "HOME": self.folder, "LC_ALL": "C.UTF-8"}
+        tools = [os.path.dirname(shutil.which(name) or "/usr/bin/") for name in ("cc", "cmake")]
+        environment = {"PATH": ":".join([*tools, os.defpath]), "HOME": self.folder, "LC_ALL": "C.UTF-8"}
         done = subprocess.run([*hide, *command], cwd=self.folder, env=environment, capture_output=True, text=True)
         self.assertEqual(done.returncode, status, done.stdout + done.stderr)
         return done.stdout + done.stderr

@@ -22,6 +22,7 @@ from packages import install
 HERE = os.path.dirname(os.path.abspath(__file__))
 SIZE_MAX_MB = 45
 BASE = "docker.io/library/debian:trixie-slim"
+MICROMAMBA = "docker.io/mambaorg/micromamba:2"
 IMAGE = "docker.io/library/streamit"  # what Docker's API means by "streamit"
 TOOLS = ("buildah", "debootstrap", "podman")
 
@@ -61,6 +62,7 @@ until podman --url "$DOCKER_HOST" version > /dev/null 2>&1; do kill -0 $!; sleep
 
 @unittest.skipIf(containers.missing(), f"this needs {containers.missing()}")
 @unittest.skipUnless(all(map(shutil.which, TOOLS)), f"this needs {', '.join(TOOLS)}: tools/install-deps.sh extra")
+@unittest.skipUnless(shutil.which("micromamba"), "this needs micromamba, to get the tools from conda-forge")
 class Image(harness.TestCase):
     @classmethod
     def setUpClass(cls):
@@ -68,8 +70,11 @@ class Image(harness.TestCase):
         cls.store = os.environ.get("STREAMIT_IMAGE_STORE") or cls.enterClassContext(tempfile.TemporaryDirectory())
         cls.addClassCleanup(cls.buildah, "rm", "--all")
 
-        if BASE not in cls.buildah("images", "--format={{.Name}}:{{.Tag}}").split():
+        images = cls.buildah("images", "--format={{.Name}}:{{.Tag}}").split()
+        if BASE not in images:
             cls.make_base()
+        if MICROMAMBA not in images:
+            cls.make_image(MICROMAMBA, os.path.realpath(shutil.which("micromamba")), "/bin/micromamba")
 
         tags = [f"--tag={IMAGE}", f"--tag={IMAGE}:7.0.0"]  # clients/modules.py needs the second one
         cls.buildah("build", "--layers", "--pull=never", "--format=docker", *tags, harness.ROOT)
@@ -99,9 +104,13 @@ class Image(harness.TestCase):
                 shutil.rmtree(f"{debian}/usr/share/{name}")
                 os.mkdir(f"{debian}/usr/share/{name}")
 
+        cls.make_image(BASE, debian, "/")
+
+    @classmethod
+    def make_image(cls, name, source, target):
         container = cls.buildah("from", "scratch")
-        cls.buildah("copy", "--quiet", container, debian, "/")
-        cls.buildah("commit", "--quiet", container, BASE)
+        cls.buildah("copy", "--quiet", container, source, target)
+        cls.buildah("commit", "--quiet", container, name)
 
     def layers(self, image):
         """Bytes of each unpacked layer."""

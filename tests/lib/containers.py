@@ -23,6 +23,7 @@ import sys
 import harness
 
 DOCKERFILE = os.path.join(harness.ROOT, "Dockerfile")
+LOCAL_AUTHORITIES = "/usr/local/share/ca-certificates"
 NETWORK = "10.99.0."
 RUN = "/run/streamit-containers"  # a file system of our own, see enter()
 # The entry point of an image that is not built here, as its documentation says. Taken from this machine.
@@ -130,6 +131,10 @@ def bare_debian(folder, release="bookworm"):
     os.unlink(f"{folder}/etc/apt/sources.list")
     with open(f"{folder}/etc/apt/sources.list.d/debian.sources", "w", encoding="ascii") as file:
         file.write(SOURCES.format(mirror=mirror, release=release))
+
+    # It trusts the same authorities as this machine, once it has the package ca-certificates.
+    if os.path.isdir(LOCAL_AUTHORITIES):
+        shutil.copytree(LOCAL_AUTHORITIES, folder + LOCAL_AUTHORITIES, dirs_exist_ok=True)
 
 
 def run_inside(root, script, user="0", network=True):

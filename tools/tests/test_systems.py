@@ -81,6 +81,20 @@ class Systems(unittest.TestCase):
         self.hide("libisal", "jansson")
         self.assertIn("dnf install 'pkgconfig(libisal)' 'pkgconfig(jansson)'", self.configure(status=1))
 
+    def test_one_message_names_old_tools_before_anything_is_installed(self):
+        old = self.folder / "old"
+        old.mkdir()
+        for name, output in ("cc", "__clang_major__ 15"), ("c++", "21 4"), ("cmake", "cmake version 4.3.9"):
+            (old / name).write_text(f"#!/bin/sh\necho {output}\n")
+            (old / name).chmod(0o755)
+
+        with_old = ["env", "-u", "CC", "-u", "CXX", "-u", "STREAMIT_SKIP_DEPS", f"PATH={old}:{os.defpath}"]
+        for target in ("run", "test", "test-slow"):
+            out = self.call(*with_old, "make", "-C", ROOT, target, f"BUILD={self.build}", status=2)
+            self.assertEqual(out.count("but cmake is CMake 4.3.9, cc is GCC 15, c++ is clang 21."), 1, out)
+            self.assertIn("tools/toolchain.sh install", out)
+            self.assertFalse(self.build.exists())
+
     def test_warnings_are_errors_only_in_the_gates(self):
         self.configure()
         self.assertFalse("-Werror" in (self.build / "build.ninja").read_text())

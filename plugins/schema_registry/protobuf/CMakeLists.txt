@@ -13,6 +13,7 @@ endif()
 
 # The child program: lib/streamit/schema_registry_protobuf, beside the plugin.
 enable_language(CXX)
+streamit_require(c++ CXX "${CMAKE_CXX_COMPILER}${CMAKE_CXX_COMPILER_ARG1}")
 set(CMAKE_CXX_FLAGS_RELWITHDEBINFO "-O1 -g1")
 add_custom_command(OUTPUT child.pb.cc child.pb.h
   COMMAND ${PROTOC} -I "${CMAKE_CURRENT_SOURCE_DIR}" --cpp_out=. "${proto}" DEPENDS "${proto}" VERBATIM)
