@@ -402,7 +402,7 @@ static void refresh_begin(struct client_topic *topic, uint64_t due_us)
     if (!running && r != NULL) {
         topic->running = r;
     } else if (!running) {
-        client_no_memory(&topic->last);
+        (void)client_no_memory(&topic->last);
         topic->refreshes++;
     }
     pthread_mutex_unlock(&topic->mu);

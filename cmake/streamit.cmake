@@ -51,7 +51,7 @@ endif()
 add_library(streamit_flags INTERFACE)
 target_compile_definitions(streamit_flags INTERFACE _GNU_SOURCE _FILE_OFFSET_BITS=64)
 target_compile_options(streamit_flags INTERFACE -Wall -Wextra -Wshadow -Wconversion -Wstrict-prototypes
-  -Wmissing-prototypes -Wpointer-arith -Wwrite-strings -Wformat=2 -Wundef
+  -Wmissing-prototypes -Wpointer-arith -Wwrite-strings -Wformat=2 -Wundef -Wvla
   -fno-strict-aliasing -fno-omit-frame-pointer)
 
 set(STREAMIT_SANITIZED OFF)

@@ -78,6 +78,8 @@ def check_c(path, text):
             errors.append(
                 f"{path}:{line_of(code, match.start())}: {match.group(1)}(): take time and randomness from the host"
             )
+    if "#include <sys/param.h>" in code and not path.endswith("streamit/minmax.h"):
+        errors.append(f"{path}:1: MIN and MAX of <sys/param.h> evaluate an argument twice: include streamit/minmax.h")
     if not text.lstrip().startswith("/*"):
         errors.append(f"{path}:1: a file opens with its story, a comment that says what it is for")
     if "/include/" in path:
@@ -202,6 +204,7 @@ def self_test():
     cases = [
         (check_c("broker/a.c", story + "int f(void) { return atoi(x); }\n"), "atoi is banned"),
         (check_c("broker/a.c", story + "long f(void) { return time(0); }\n"), "from the host"),
+        (check_c("broker/a.c", story + "#include <sys/param.h>\n"), "streamit/minmax.h"),
         (check_c("broker/a.c", "int x;\n"), "story"),
         (
             check_c("x/tests/test_a.c", story + "static void test_a(void **state)\n{\n    (void)state;\n}\n"),

@@ -43,7 +43,7 @@ static void observe(struct broker_disk_watch *watch, struct broker_disk_wait *wa
     }
 
     wait->checks = broker_count_if(in_progress, wait->checks);
-    watch->found.longest = MAX(watch->found.longest, wait->checks);
+    watch->found.longest = (uint8_t)MAX(watch->found.longest, wait->checks);
 }
 
 /* End the check of a disk: decide whether it hangs, and add it to the report.
@@ -101,17 +101,17 @@ static void observe_partition(struct broker_disk_watch *watch, const struct brok
     int checks_left = append_checks_max(now) - state->append.checks;
     found->stuck |= checks_left < 0;
     if (checks_left < SILENT_CHECKS) {
-        watch->stays_silent = MAX(watch->stays_silent, SILENT_CHECKS);
+        watch->stays_silent = (uint8_t)MAX(watch->stays_silent, SILENT_CHECKS);
     }
 
     /* A sync still counts after the requests that waited for it have timed out. */
     bool awaited = now->acks_wait || (state->sync.checks > 0 && state->sync.position == synced_end);
     observe(watch, &state->sync, now->online && now->needs_sync && awaited, synced_end);
 
-    uint8_t waited = MAX(state->append.checks, state->sync.checks);
+    uint8_t waited = (uint8_t)MAX(state->append.checks, state->sync.checks);
     if (now->replicated) {
         found->replicated = true;
-        found->longest_urgent = MAX(found->longest_urgent, waited);
+        found->longest_urgent = (uint8_t)MAX(found->longest_urgent, waited);
     }
 
     /* If no other leader is elected, the metadata may hang too. A network thread that hangs stops

@@ -302,11 +302,11 @@ static bool drops_synced_copy(const struct world *before, const struct world *w)
     uint8_t remaining_end = WRITES_MAX;
 
     for (int32_t node = 0; node < NODES; node++) {
-        uint8_t end = MIN(w->synced[node], kept_by(w, node));
+        uint8_t end = (uint8_t)MIN(w->synced[node], kept_by(w, node));
         if (is_in(w, partition(w)->isr, node)) {
-            remaining_end = MIN(remaining_end, end);
+            remaining_end = (uint8_t)MIN(remaining_end, end);
         } else if (is_in(before, copies, node) && !is_in(w, UINT32_MAX, node)) {
-            dropped_end = MAX(dropped_end, end);
+            dropped_end = (uint8_t)MAX(dropped_end, end);
         }
     }
     return remaining_end < MIN(dropped_end, w->settled);
@@ -445,7 +445,7 @@ static const char *lose_power(struct world *w, int32_t node)
 static const char *lose_power_and_record(struct world *w, int32_t node)
 {
     uint8_t synced_end = catalog_syncs_commits(w->metadata->topic) ? kept_by(w, node) : 0;
-    synced_end = MAX(synced_end, w->synced[node]);
+    synced_end = (uint8_t)MAX(synced_end, w->synced[node]);
     if (w->logs[node].end == synced_end) {
         return NULL;
     }
@@ -706,7 +706,7 @@ static const char *step(void *state, unsigned event)
         if (!is_in(w, UINT32_MAX, id)) {
             log_truncate(&w->logs[id], 0); /* the replica has moved away */
         }
-        w->synced[id] = MIN(w->synced[id], w->logs[id].end);
+        w->synced[id] = (uint8_t)MIN(w->synced[id], w->logs[id].end);
     }
     return NULL;
 }

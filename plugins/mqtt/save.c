@@ -405,7 +405,7 @@ void mqtt_session_restore(struct subscriber *subscriber, const struct saved *sav
     }
 
     subscriber->packet_id = saved->packet_id;
-    subscriber->repeat_count = MIN(saved->in_flight, IN_FLIGHT_MAX);
+    subscriber->repeat_count = (uint16_t)MIN(saved->in_flight, IN_FLIGHT_MAX);
     if (saved->origin.len == RANDOM_ID_SIZE - 1) {
         memcpy(subscriber->origin, saved->origin.data, saved->origin.len);
     }

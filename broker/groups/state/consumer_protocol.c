@@ -37,7 +37,7 @@ bool group_parse_subscription(const uint8_t *data, size_t len,
     uint32_t count = get_count(&in);
 
     *out = (struct group_consumer_subscription){
-        .version = MIN(version, NEWEST_VERSION), .topic_count = count, .topics = in};
+        .version = (uint16_t)MIN(version, NEWEST_VERSION), .topic_count = count, .topics = in};
     for (uint32_t t = 0; t < count && !in.failed; t++) {
         get_name(&in, name);
     }

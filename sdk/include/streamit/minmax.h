@@ -12,12 +12,10 @@
 #undef MIN
 #undef MAX
 
-/* The lesser and the greater value, after the usual arithmetic conversions. */
+/* The lesser and the greater value, after the usual arithmetic conversions. These are not constant
+ * expressions. */
 #define MIN(a, b) STI_CHOOSE(<, a, b, __COUNTER__)
 #define MAX(a, b) STI_CHOOSE(>, a, b, __COUNTER__)
-
-/* MAX for constant expressions, such as the length of an array. */
-#define MAX_CONSTANT(a, b) ((a) > (b) ? (a) : (b))
 
 /* Each use has variables with names of its own, so that uses can be nested. */
 #define STI_CHOOSE(op, a, b, use) STI_CHOOSE_NAMED(op, a, b, use)
