@@ -4,8 +4,9 @@ repos:
     hooks:
       - id: clang-format
         name: clang-format
-        entry: clang-format --dry-run -Werror
+        entry: tools/format.sh --check
         language: system
+        pass_filenames: false
         types_or: [c]
       - id: black
         name: black

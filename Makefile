@@ -150,7 +150,7 @@ analyze: build-all deps-lint ## run the static analyzer on changed files (LINT=a
 	@tools/lint.sh $(BUILD) analyze
 
 format: deps-lint ## format the C and Python files
-	@git ls-files -z '*.c' '*.cc' '*.h' | xargs -0 clang-format -i
+	@tools/format.sh
 	@git ls-files -z '*.py' | xargs -0 black --config tools/black.toml --quiet
 
 docs: build ## build the documentation as a site with search, into build/site/

@@ -43,11 +43,6 @@ files()
     done
 }
 
-format()
-{
-    files '*.c' '*.cc' '*.h' | xargs clang-format --dry-run -Werror
-}
-
 # A line "SOURCE FILE" for each file of the project that a source of the build reads, including itself.
 dependencies()
 {
@@ -87,16 +82,17 @@ tidy()
     to_tidy | grep -vE "$2" > "$build/lint/selected"
     echo "lint: clang-tidy reads $(wc -l < "$build/lint/selected") files"
     checks=$1
-    key=$( (echo "$checks"; cat .clang-tidy; files '*.h' | xargs cat) | sha256sum | cut -c1-16)
+    tools/new-lines.sh > "$build/lint/new-lines" || return 1
+    key=$( (echo "$checks"; cat .clang-tidy tools/lint-new-checks.txt tools/lint-baseline.txt; files '*.h' | xargs cat) | sha256sum | cut -c1-16)
     export build checks key
     # shellcheck disable=SC2016 # the inner shell expands them
     xargs -P "$jobs" -I{} sh -c '
         stamp=$build/lint/$(sha256sum < "$1" | cut -c1-24)-$key
         if [ -e "$stamp" ]; then exit 0; fi
-        clang-tidy --quiet -p "$build" --checks="$checks" --extra-arg=-U_FORTIFY_SOURCE "$1" 2> "$stamp.err" && : > "$stamp"
+        clang-tidy-22 --quiet -p "$build" --checks="$checks" --extra-arg=-U_FORTIFY_SOURCE "$1" > "$stamp.out" 2>&1
+        awk -v status=$? -f tools/lint-findings.awk tools/lint-new-checks.txt "$build/lint/new-lines" "$stamp.out" && : > "$stamp"
         status=$?
-        if [ $status -ne 0 ]; then grep -v "warnings\? generated\|^Suppressed\|^Use -header" "$stamp.err"; fi
-        rm -f "$stamp.err"
+        rm -f "$stamp.out"
         exit $status' tidy {} < "$build/lint/selected"
 }
 
@@ -126,7 +122,7 @@ self_contained()
 {
     bad=0
     for header in sdk/include/streamit/*.h; do
-        for compiler in "gcc -std=gnu11 -xc" "g++ -std=c++17 -xc++" "clang -std=c11 -xc" "clang++ -std=c++17 -xc++"; do
+        for compiler in "gcc -std=gnu11 -xc" "g++ -std=c++17 -xc++" "clang-22 -std=c11 -xc" "clang++-22 -std=c++17 -xc++"; do
             printf '#include "streamit/%s"\nextern int not_empty;\n' "${header##*/}" |
                 $compiler -Wall -Wextra -Wshadow -Wconversion -pedantic -Werror -Isdk/include -fsyntax-only - || bad=1
         done
@@ -137,7 +133,7 @@ self_contained()
 if [ "$target" = analyze ]; then
     check "static analyzer" tidy '' '(^|/)tests/|^(bench|programs/conformance)/' # the sanitizers watch these
 else
-    check "clang-format" format
+    check "clang-format" tools/format.sh --check
     check "layers, self test" env -u GIT_DIR -u GIT_WORK_TREE /usr/bin/python3 tools/check_layers.py --self-test
     check "layers" /usr/bin/python3 tools/check_layers.py
     check "house rules, self test" /usr/bin/python3 tools/check_tidy.py --self-test
