@@ -36,7 +36,8 @@ compare_compiler()
 check()
 {
     found=
-    for tool in ${*:-cmake cc c++}; do
+    [ $# -gt 0 ] || set -- cmake cc c++
+    for tool in "$@"; do
         case $tool in
         cmake) compare cmake CMake "$("${CMAKE:-cmake}" --version 2> /dev/null | sed -n '1s/.* //p')" $cmake_least ;;
         cc) compare_compiler "${CC:-cc}" ;;

@@ -166,15 +166,6 @@ struct sti_err {
 #define STI_PRINTF(fmt, first)
 #endif
 
-/* On a function that returns a status: since C23 and C++17, the compiler warns if a caller ignores
- * it without a cast to void. */
-#if (defined(__cplusplus) && __cplusplus >= 201703L) ||                                            \
-    (defined(__STDC_VERSION__) && __STDC_VERSION__ >= 202311L)
-#define STI_NODISCARD [[nodiscard]]
-#else
-#define STI_NODISCARD
-#endif
-
 /* Empty an error object. */
 static inline void sti_err_clear(struct sti_err *err)
 {
