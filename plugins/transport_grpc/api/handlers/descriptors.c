@@ -17,7 +17,7 @@
 #include "codec/protobuf_reader.h"
 
 /* An old ccache overlooks changes of an embedded file, unless a source mentions __TIME__. */
-static const uint8_t descriptor_set[] = {
+static const uint8_t embedded_set[] = {
 #embed RPC_DESCRIPTOR_SET
 };
 
@@ -120,7 +120,7 @@ static bool defines(enum kind kind, const struct sti_slice *scope, const char *s
 
 static struct sti_slice descriptor_set(void)
 {
-    return sti_slice_borrow(descriptor_set, sizeof descriptor_set);
+    return sti_slice_borrow(embedded_set, sizeof embedded_set);
 }
 
 bool rpc_descriptor_by_name(const char *file, struct sti_slice *out)
