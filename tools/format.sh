@@ -14,6 +14,17 @@ case ${1-} in
 esac
 
 lines=$(tools/new-lines.sh)
-# shellcheck disable=SC2086 # a list of words
-echo "$lines" | awk 'NF { ranges[$1] = ranges[$1] " --lines=" $2 ":" $3 } END { for (file in ranges) print file ranges[file] }' |
-    xargs -r -L 1 -P "${JOBS:-$(nproc)}" clang-format-22 $mode
+[ -n "$lines" ] || exit 0
+clang-format-22 --version > /dev/null
+
+# Ranges need a process for each file. So one process first finds the few files that differ anywhere.
+differing=$(echo "$lines" | cut -d ' ' -f 1 | uniq | xargs clang-format-22 --dry-run 2>&1 |
+    sed -n 's/^\([^ :]*\):[0-9]*:[0-9]*: warning: .*/\1/p' | uniq)
+
+status=0
+for file in $differing; do
+    ranges=$(echo "$lines" | awk -v file="$file" '$1 == file { print "--lines=" $2 ":" $3 }')
+    # shellcheck disable=SC2086 # lists of words
+    clang-format-22 $mode $ranges "$file" || status=1
+done
+exit $status

@@ -1,5 +1,5 @@
 # What the public headers promise by themselves: the status list, the helpers, use from C++, and that each stands alone.
-foreach(name base64 status slice plugin)
+foreach(name base64 minmax status slice plugin)
   streamit_unit_test(test_sdk_${name} test_${name}.c)
 endforeach()
 target_compile_definitions(test_sdk_status PRIVATE PROTO_FILE="${PROJECT_SOURCE_DIR}/proto/streamit/v1/streamit.proto")

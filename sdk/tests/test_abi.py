@@ -226,7 +226,16 @@ class FrozenHeaders(harness.TestCase):
         os.makedirs(self.path("include/lib/base"))
         for name in ("assert.h", "hash.h", "xalloc.h"):
             shutil.copy(ROOT / "lib/base" / name, self.path("include/lib/base"))
-        for name in ("alloc.h", "engine.h", "fault.h", "minmax.h", "nodiscard.h", "option_row.h", "stateless.h", "text.h"):
+        for name in (
+            "alloc.h",
+            "engine.h",
+            "fault.h",
+            "minmax.h",
+            "nodiscard.h",
+            "option_row.h",
+            "stateless.h",
+            "text.h",
+        ):
             shutil.copy(SDK / "include/streamit" / name, self.path("include/streamit"))
         self.gcc("-c", *(SDK / "engine" / name for name in ("file.c", "storage.c", "work.c")))
         self.build("memory", *ROOT.glob("plugins/storage_memory/*.c"))

@@ -1,7 +1,7 @@
 /* streamit/minmax.h -- MIN and MAX that evaluate each argument once.
  *
  * Those of <sys/param.h> evaluate one argument twice. If it reads a clock or an atomic, the result
- * can be a value that was never compared. Include this header in its place. It needs GCC or clang.
+ * can be a value that was never compared. Include this header in its place. It needs GNU C.
  */
 #ifndef STREAMIT_MINMAX_H
 #define STREAMIT_MINMAX_H
