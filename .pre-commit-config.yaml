@@ -10,22 +10,22 @@ repos:
         types_or: [c]
       - id: black
         name: black
-        entry: black --config tools/black.toml --check
+        entry: tests/python -m black --config tools/black.toml --check
         language: system
         files: \.py$
       - id: pyflakes
         name: pyflakes
-        entry: pyflakes3
+        entry: tests/python -m pyflakes
         language: system
         files: \.py$
       - id: layers
         name: layers
-        entry: /usr/bin/python3 tools/check_layers.py
+        entry: python3 tools/check_layers.py
         language: system
         pass_filenames: false
       - id: tidy
         name: banned calls, file comments, READMEs
-        entry: /usr/bin/python3 tools/check_tidy.py
+        entry: python3 tools/check_tidy.py
         language: system
         pass_filenames: false
       - id: shellcheck
@@ -35,6 +35,6 @@ repos:
         types: [shell]
       - id: codespell
         name: codespell
-        entry: codespell -I tools/codespell-words.txt
+        entry: tests/python -m codespell_lib -I tools/codespell-words.txt
         language: system
         types: [text]

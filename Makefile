@@ -36,7 +36,7 @@ export STREAMIT_TESTS_BUILT := 1
 
 .DEFAULT_GOAL := help
 .PHONY: help build build-all build-asan build-faults run test test-slow test-tsan test-full test-extra test-kafka-suite fuzz demo demo-site chaos soak bench bench-storage \
-        coverage lint analyze format docs install dist wheel deb clean configure deps-build deps-deb deps-python deps-test deps-slow deps-bench deps-lint
+        coverage lint analyze format docs install dist wheel deb clean configure deps-build deps-clients deps-deb deps-python deps-test deps-slow deps-bench deps-lint
 
 CMAKE := cmake -S . -G Ninja --log-level=WARNING $(if $(STRICT),-DSTREAMIT_STRICT=$(STRICT))
 
@@ -96,18 +96,19 @@ test-tsan: deps-test ## run the tests that have threads with ThreadSanitizer
 # The long versions compute and write much more, so only one runs on each core. The lock lets several shells run
 # parts in one tree.
 test-full: ## run the long tests, the static analyzer and the fuzzers, or continue them (PARTS='sim fuzz')
-	@tools/install-deps.sh python && tools/full_suite.py $(BUILD) --check $(PARTS)
+	@tools/require.sh python3 && tools/full_suite.py $(BUILD) --check $(PARTS)
 	@flock -o Makefile $(MAKE) --no-print-directory deps-slow deps-lint build-all build-faults
 	@tools/full_suite.py $(BUILD) --jobs $(JOBS) $(PARTS)
 
-test-extra: build-all deps-slow deps-deb ## run the tests of images, packages, Debian 13, kernels, arm64, Go, Kafka's tools, S3 servers
+test-extra: deps-clients build-all deps-slow deps-deb ## run the tests of images, packages, Debian 13, kernels, arm64, Go, Kafka's tools, S3 servers
 	@tools/install-deps.sh extra
 	@tools/install-deps.sh arm64 || echo "test-extra: continues without arm64"
 	@ctest --test-dir $(BUILD) -C extra -L '^extra$$' --output-on-failure -V $(CTEST_ARGS)
 	@tools/skipped.py $(BUILD)
 
-test-kafka-suite: build ## run Apache Kafka's own integration tests against real nodes, or continue them (TESTS=admin)
-	@tools/install-deps.sh python kafka
+test-kafka-suite: deps-python build ## run Apache Kafka's own integration tests against real nodes, or continue them (TESTS=admin)
+	@tools/require.sh java mvn
+	@tools/install-deps.sh kafka
 	@set -f; STREAMIT_BUILD=$(BUILD) tests/kafka/suite/run.py --jobs $(TEST_JOBS) $(TESTS)
 
 # Counters add up, so those of the last run are deleted first. A failed test does not prevent the report.
@@ -122,10 +123,10 @@ fuzz: deps-build deps-lint ## run the fuzzers, FUZZ_S=60 seconds each
 	@$(call variant,fuzz,-DCMAKE_C_COMPILER=clang-22 -DSTREAMIT_FUZZ=ON,fuzzers)
 	@tests/fuzz/run.sh $(BUILD)-fuzz $(FUZZ_S)
 
-demo: build deps-python ## kill nodes of a cluster under load: no record is lost (1 min, plus the build)
+demo: deps-python build ## kill nodes of a cluster under load: no record is lost (1 min, plus the build)
 	@STREAMIT_BUILD=$(BUILD) tools/demo.py
 
-demo-site: build deps-python ## cut the link of a remote site, and see it catch up (30 s, plus the build)
+demo-site: deps-python build ## cut the link of a remote site, and see it catch up (30 s, plus the build)
 	@STREAMIT_BUILD=$(BUILD) tools/demo_site.py
 
 chaos: build-all ## random faults on three nodes (SEEDS=20, FIRST_SEED=1, CLIENTS='grpc kafka')
@@ -151,9 +152,9 @@ analyze: build-all deps-lint ## run the static analyzer on changed files (LINT=a
 
 format: deps-lint ## format the C and Python files
 	@tools/format.sh
-	@git ls-files -z '*.py' | xargs -0 black --config tools/black.toml --quiet
+	@git ls-files -z '*.py' | xargs -0 tests/python -m black --config tools/black.toml --quiet
 
-docs: build ## build the documentation as a site with search, into build/site/
+docs: deps-python build ## build the documentation as a site with search, into build/site/
 	@tools/install-deps.sh docs
 	@tools/site/build.py $(BUILD) $(BUILD)/site
 	@echo "To read it at http://127.0.0.1:8000/, run: python3 -m http.server -b 127.0.0.1 -d $(BUILD)/site"
@@ -161,11 +162,11 @@ docs: build ## build the documentation as a site with search, into build/site/
 install: build ## install to PREFIX (/usr/local), below DESTDIR
 	@DESTDIR='$(DESTDIR)' cmake --install $(BUILD) --prefix '$(PREFIX)'
 
-dist: build ## build an archive that runs without installation, into build/dist/
+dist: deps-python build ## build an archive that runs without installation, into build/dist/
 	@tools/install-deps.sh dist
 	@tools/dist.sh $(BUILD)
 
-wheel: build ## build a Python wheel with a node and pytest fixtures, into build/dist/
+wheel: deps-python build ## build a Python wheel with a node and pytest fixtures, into build/dist/
 	@tools/install-deps.sh dist
 	@tools/dist.sh --wheel $(BUILD)
 
@@ -173,7 +174,7 @@ deb: deps-deb build ## build Debian packages into build/deb/
 	@tools/deb.sh $(BUILD)
 
 clean: ## remove the build folders
-	rm -rf $(BUILD) $(addprefix $(BUILD)-,arm64 asan coverage faults fuzz previous tsan)
+	rm -rf build-python $(BUILD) $(addprefix $(BUILD)-,arm64 asan coverage faults fuzz previous tsan)
 
 # These would install packages before anything has checked the compiler.
 .PHONY: toolchain
@@ -185,21 +186,26 @@ deps-build:
 	@tools/install-deps.sh build
 
 deps-python:
-	@tools/install-deps.sh python
+	@tools/require.sh python3
 
 deps-deb:
 	@tools/install-deps.sh build deb
 
-deps-test:
+# lz4 for Python is compiled, so the packages come before the environment.
+deps-test: deps-python
 	@tools/install-deps.sh build test
+	@tools/python-env.sh
 
 deps-slow:
 	@tools/install-deps.sh slow dist docs
 
-deps-bench:
-	@tools/install-deps.sh bench || echo "bench: continues without them"
+deps-clients:
+	@tools/require.sh java mvn go node
 
-deps-lint:
+deps-bench:
+	@tools/install-deps.sh bench && tools/require.sh java mvn go || echo "bench: continues without them"
+
+deps-lint: deps-python
 	@tools/install-deps.sh lint
 
 # CMake runs each time, so that it finds a library or compiler that was installed since its last run.

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Many partitions under a load in the shape of applications: bench/applications.py BUILD [--rows ROW,...] [--beside
 BUILD] [--write]
 

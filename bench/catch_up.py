@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """What a consumer that catches up from a slow disk costs a live topic: bench/catch_up.py BUILD [--dir FOLDER]
 [--mb-per-s N]
 
@@ -264,7 +264,7 @@ def main():
             compare_builds(folder, args.beside, args.rounds, args.only)
         return
 
-    with multiprocessing.Pool(1) as pool, tempfile.TemporaryDirectory(dir=args.dir) as folder:
+    with multiprocessing.get_context("fork").Pool(1) as pool, tempfile.TemporaryDirectory(dir=args.dir) as folder:
         node = harness.Node(folder)
         node.start()
         try:

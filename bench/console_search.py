@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The console's search in a million Avro records, and what the plugin serde costs a node that does not use it:
 
     ninja -C build programs && bench/console_search.py [--beside OLD_BUILD] [--records N] [--rounds N] [--write]

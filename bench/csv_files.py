@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The time in which `streamit produce` loads a CSV file, beside the same rows as JSON lines, in about a minute:
 
     ninja -C build programs && bench/csv_files.py [--rows N] [--rounds N] [--write]

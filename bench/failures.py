@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """How long clients of a cluster wait when a node fails: bench/failures.py [OPTIONS].
 
 Three brokers and their clients on this machine, a load of records of 1 KB with acks=quorum on six partitions, and in

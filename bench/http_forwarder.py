@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The plugin forwarder_http and `consume --exec`, in about three minutes:
 
     ninja -C build programs raw_http && bench/http_forwarder.py [--backlog-gb 5] [--parts batches,exec] [--write]

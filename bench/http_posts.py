@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The plugin http_records beside a bare libmicrohttpd server, in about a minute:
 
     ninja -C build programs raw_http && bench/http_posts.py [SECONDS] [--beside OLD_BUILD [--only-many]] [--write]

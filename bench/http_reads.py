@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The CPU time of the plugin http_records for a read of 1,000 records, in about half a minute:
 
     ninja -C build programs && bench/http_reads.py [READS] [--beside OLD_BUILD] [--write]

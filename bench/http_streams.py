@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """1,000 event streams of http_records on one topic, beside a bare server, in about 40 seconds:
 
     ninja -C build programs raw_streams raw_fan_out && bench/http_streams.py [SECONDS] [--write]

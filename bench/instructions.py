@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Instructions that a node executes for one batch: bench/instructions.py OLD NEW
 
 OLD and NEW are two build folders or installations. Each node runs under callgrind, and serves 2,000 requests of each

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Each feature through each interface, with a small and a large input, beside a peer or a bare program:
 
     ninja -C build programs raw_http raw_kafka slow_disk && bench/interfaces.py [PATTERN] [--write]

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Kafka's own ProducerPerformance and EndToEndLatency, with lz4, against one node of StreamIt and of Kafka.
 
     bench/run.py BUILD --rows kafka-tools      measure, and print the commands

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The plugin mqtt beside Mosquitto, in about half a minute:
 
     ninja -C build programs raw_mqtt && bench/mqtt.py [--write]

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The plugin mqtt with a fleet of devices that have stored sessions, in about two minutes:
 
     ninja -C build programs raw_mqtt && bench/mqtt_fleet.py [--write] [PART...]

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """How long many partitions are without a leader after one of three brokers was killed, and what they cost while nothing
 happens.
 

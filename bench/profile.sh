@@ -11,4 +11,4 @@ if [ $# -lt 1 ] || [ "${1#-}" != "$1" ]; then
     echo "usage: bench/profile.sh GROUP [BUILD]" >&2
     exit 2
 fi
-exec "$here/run.py" "${2:-$here/../build}" --rows "$1" --rounds 1 --profile
+exec "$here/../tests/python" "$here/run.py" "${2:-$here/../build}" --rows "$1" --rounds 1 --profile

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Queue groups beside Kafka's share groups: bench/queues.py BUILD [--rows ROW,...] [--quick] [--no-kafka] [--write]
 
 loads/QueueLoad.java is the client of both systems. They take turns in each round, and each round has a new group.

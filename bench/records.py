@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The CPU time that `streamit consume` and `produce` need for JSON, Avro and Protobuf, in about two minutes:
 
     ninja -C build programs validation && bench/records.py [--beside OLD_BUILD] [--records N] [--rounds N] [--write]

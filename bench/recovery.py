@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """What a start after kill -9 costs, beside what the same machine needs to look at the same files.
 
     STREAMIT_BUILD=build bench/recovery.py [--topics N] [--partitions N] [--gb N] [--segments N] [--rounds N] [--dir

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """A site with etc/site.cfg and its centre: bench/remote_site.py [FIGURE...]. Most figures take about a minute.
 
   narrow   the share of a link of 256 kbit/s, with a round trip of 600 ms, that a backlog fills at the centre

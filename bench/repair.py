@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """What an automatic repair costs a live topic: bench/repair.py BUILD [--dir FOLDER] [--mb N] [--rate BYTES_PER_S]
 
 One of four nodes is killed. The other three have the live topic, and replace the replicas of a large one. Printed are
@@ -96,7 +96,7 @@ def main():
     args = parser.parse_args()
 
     rounds = []
-    with multiprocessing.Pool(1) as pool:
+    with multiprocessing.get_context("fork").Pool(1) as pool:
         for _ in range(args.rounds):
             with tempfile.TemporaryDirectory(dir=args.dir) as folder:
                 cluster = Cluster(folder, sets=[f"broker.repair_after_ms={REPAIR_AFTER_S}s"])

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """What replication costs, in two builds that take turns: bench/replication.py OLD NEW [OPTIONS]
 
 OLD is a build folder or an installation. NEW is a build folder, and provides the clients of both:

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The benchmark: StreamIt, its peers and bare programs, in turns.
 
     bench/run.py BUILD [--rows GROUP,...] [--rounds N] [--write] [--profile] [--dir FOLDER] [--quick] [--json FILE]

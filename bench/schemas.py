@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The plugin schema_registry on one node, in about 40 seconds:
 
     ninja -C build programs && bench/schemas.py [SECONDS [VERSIONS [URL]]] [--write]

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Instructions that nodes execute for a small Kafka batch: bench/small_batches.py OLD NEW [--keep FOLDER]
 
 A batch has one record of 1 KB, and is produced, replicated and fetched, on one node and on three. In each round, each

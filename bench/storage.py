@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Figures of the storage engine alone, each beside the bare loop that it cannot beat: bench/storage.py BUILD [OPTIONS].
 
 The program bench/storage makes one round; its sides take turns within it. Ratios are taken round by round, then their

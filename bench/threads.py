@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """How evenly the threads of a node share its work: bench/threads.py [NETWORK_THREADS]
 
 64 producers write batches of 16 KB to 96 partitions on three nodes, which have eight network threads by default. The

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """What tiered storage costs and saves, each figure beside its limit: bench/tiering.py [FIGURE]... [--write]
 
     latency   p99 of a producer: with uploads, beside a remote reader, and while the store is down

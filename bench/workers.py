@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Slow jobs of queue groups beside Kafka's share groups: bench/workers.py BUILD [--job-ms N] [--lock-ms N] [--no-kafka]
 
 Each scenario has its own group and topic, with six partitions on three nodes. Its workers take one job at a time, and

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """The gate of the plugin ABI: compare the SDK's headers with the baselines in sdk/abi/, and exit with 1 if they differ.
 
     tools/abi.py             check

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """The layer check: who may include whom.
 
 The rule is the table in docs/internals/ARCHITECTURE.md: includes point down only. Each folder has a row in LAYERS that

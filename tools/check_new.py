@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Runs flake8, mypy and tsc on the Python and JavaScript files that older-files.txt does not list.
 
     check_new.py [CACHE]         CACHE is a folder that makes the next run of mypy faster

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """House rules that no compiler knows: one line for each breach, exit 1 if there is one.
 
     tools/check_tidy.py [BUILD]       with BUILD also the exported symbols of its plugins

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Takes the README's picture of the web console: three real nodes under a small load, in headless Chromium. Takes about
 two minutes. It shows the overview, and below it the Avro records of a topic.
 

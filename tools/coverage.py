@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """tools/coverage.py BUILD: print which share of the product's lines and branches has run, by folder.
 
 BUILD was configured with STREAMIT_COVERAGE. BUILD/report/ gets the table, and a copy of each source file with the count

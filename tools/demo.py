@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Three nodes are one log, and four consumers read it as a group. A consumer and a leader are killed under load, and
 nothing is lost. Takes less than two minutes.
 

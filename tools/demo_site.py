@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Sensors send to a site over MQTT, and the site forwards to its centre. The link is cut, and the site is killed. When
 the link is back, the centre gets every reading. Takes about half a minute.
 

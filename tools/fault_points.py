@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """The fault points of a fault build, one a line: the file that holds it and the point's name.
 
     tools/fault_points.py [BUILD]     default: build-faults

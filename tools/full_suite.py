@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Run parts of `make test-full`, and print the latest result of every part.
 
     tools/full_suite.py BUILD [--jobs N] [--list | --check] [PART...]

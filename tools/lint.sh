@@ -103,18 +103,18 @@ shell()
 
 python_format()
 {
-    files '*.py' | BLACK_CACHE_DIR=$build/lint/black xargs black --config tools/black.toml --check --diff --quiet
+    files '*.py' | BLACK_CACHE_DIR=$build/lint/black xargs tests/python -m black --config tools/black.toml --check --diff --quiet
 }
 
 python_names()
 {
-    files '*.py' | xargs pyflakes3
+    files '*.py' | xargs tests/python -m pyflakes
 }
 
 spelling()
 {
     files '*.md' '*.c' '*.cc' '*.h' '*.py' '*.sh' '*.proto' '*.cfg' '*.yml' Makefile '*.cmake' '*CMakeLists.txt' |
-        xargs codespell -I tools/codespell-words.txt
+        xargs tests/python -m codespell_lib -I tools/codespell-words.txt
 }
 
 # A public header compiles by itself, as C and as C++, with both compilers.
@@ -134,16 +134,16 @@ if [ "$target" = analyze ]; then
     check "static analyzer" tidy '' '(^|/)tests/|^(bench|programs/conformance)/' # the sanitizers watch these
 else
     check "clang-format" tools/format.sh --check
-    check "layers, self test" env -u GIT_DIR -u GIT_WORK_TREE /usr/bin/python3 tools/check_layers.py --self-test
-    check "layers" /usr/bin/python3 tools/check_layers.py
-    check "house rules, self test" /usr/bin/python3 tools/check_tidy.py --self-test
-    check "house rules" /usr/bin/python3 tools/check_tidy.py "$build"
-    check "known bugs of the simulation" /usr/bin/python3 tests/sim/mutants.py --check
+    check "layers, self test" env -u GIT_DIR -u GIT_WORK_TREE tests/python tools/check_layers.py --self-test
+    check "layers" tests/python tools/check_layers.py
+    check "house rules, self test" tests/python tools/check_tidy.py --self-test
+    check "house rules" tests/python tools/check_tidy.py "$build"
+    check "known bugs of the simulation" tests/python tests/sim/mutants.py --check
     check "headers stand alone" self_contained
     check "black" python_format
     check "pyflakes" python_names
-    check "new Python and JavaScript, self test" /usr/bin/python3 tools/check_new.py --self-test
-    check "new Python and JavaScript" /usr/bin/python3 tools/check_new.py "$build/lint/mypy"
+    check "new Python and JavaScript, self test" tests/python tools/check_new.py --self-test
+    check "new Python and JavaScript" tests/python tools/check_new.py "$build/lint/mypy"
     check "shellcheck" shell
     check "codespell" spelling
     check "clang-tidy" tidy '-clang-analyzer-*' '^$'

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Pack deploy/wheel/streamit and a part of the archive into a Python wheel. `tools/dist.sh --wheel` runs this.
 
     tools/pack_wheel.py UNPACKED_ARCHIVE VERSION FOLDER

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Print a software bill of materials (SBOM) as CycloneDX 1.5 JSON.
 
     tools/sbom.py VERSION OS_RELEASE < PACKAGES

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Print one line with the tests that have skipped cases in the latest run of ctest, and the number of these cases.
 
     tools/skipped.py BUILD...

@@ -37,7 +37,7 @@ import table
 
 MIB = 1 << 20
 FACTS = [("machine", "any")]
-RUN = [os.path.join(BENCH, "run.py"), measure.harness.BUILD]
+RUN = [sys.executable, os.path.join(BENCH, "run.py"), measure.harness.BUILD]
 
 
 class Arithmetic(unittest.TestCase):

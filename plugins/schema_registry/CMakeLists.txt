@@ -36,7 +36,7 @@ target_link_libraries(test_schema_mutants PRIVATE schema_registry_world)
 set_target_properties(test_schema_mutants PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}")
 foreach(file deletion.c registry.c services.c topic.c)
   add_custom_command(OUTPUT mutated_${file} DEPENDS "${mutants}" ${file} VERBATIM
-    COMMAND /usr/bin/python3 "${mutants}" plugins/schema_registry/${file} mutated_${file})
+    COMMAND python3 "${mutants}" plugins/schema_registry/${file} mutated_${file})
   target_sources(test_schema_mutants PRIVATE mutated_${file})
 endforeach()
 

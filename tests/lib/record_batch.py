@@ -7,6 +7,7 @@ Python's own packages. Speed is no aim; strictness is: everything that the forma
 import gzip
 import os
 import struct
+from compression import zstd
 from dataclasses import dataclass, field
 from typing import List, Optional, Tuple
 
@@ -97,9 +98,7 @@ def compress(codec: int, data: bytes) -> bytes:
 
         return lz4.frame.compress(data, block_linked=False)
     if codec == ZSTD:
-        import zstandard
-
-        return zstandard.ZstdCompressor().compress(data)
+        return zstd.compress(data)
     raise BatchError(f"codec {codec} does not exist")
 
 
@@ -126,9 +125,7 @@ def _inflate(codec: int, data: bytes) -> bytes:
 
         return lz4.frame.decompress(data)
     if codec == ZSTD:
-        import zstandard
-
-        return zstandard.ZstdDecompressor().decompressobj().decompress(data)
+        return zstd.decompress(data)
     raise BatchError(f"codec {codec} does not exist")
 
 

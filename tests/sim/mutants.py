@@ -1,8 +1,7 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Plants bugs in copies of the sources, each against a rule that prevents a loss or a standstill.
 
     mutants.py FILE OUT     write a copy of a source file with its bugs, which `sim_mutants --mutant N` switches on
-    mutants.py --files      print the files that have bugs, as a CMake list of paths from the root of the project
     mutants.py --check      report each row whose text is not in its file exactly once
 
 The product has no trace of them. Each bug replaces a piece of text that must be in the file exactly once, however it is
@@ -691,9 +690,7 @@ def main():
     files = sorted({row[1] for row in MUTANTS})
     arguments = sys.argv[1:]
     errors = []
-    if arguments == ["--files"]:
-        print(";".join(files), end="")
-    elif arguments == ["--check"]:
+    if arguments == ["--check"]:
         errors = [error for name in files for error in plant(name)[1]]
     elif len(arguments) == 2:
         name, out = arguments

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Build the documentation site with MkDocs: tools/site/build.py BUILD OUT
 
 The site has README.md, every file that its links lead to, and the generated references. The lists in docs/README.md are

@@ -7,6 +7,7 @@ import json
 import os
 import re
 import subprocess
+import sys
 import tempfile
 import threading
 import unittest
@@ -37,7 +38,7 @@ class WholeSite(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
         cls.out = Path(cls.enterClassContext(tempfile.TemporaryDirectory())).resolve() / "site"
-        subprocess.run([ROOT / "tools/site/build.py", BUILD, cls.out], check=True)
+        subprocess.run([sys.executable, ROOT / "tools/site/build.py", BUILD, cls.out], check=True)
 
     def test_the_search_has_each_guide_command_call_and_header(self):
         entries = json.loads((self.out / "search/search_index.json").read_bytes())["docs"]

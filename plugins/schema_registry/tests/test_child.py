@@ -5,6 +5,7 @@ import contextlib
 import os
 import shutil
 import signal
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -68,7 +69,7 @@ class Child(harness.TestCase):
     def test_it_gets_no_file_and_no_variable_of_the_node(self):
         seen = Path(self.path("seen"))
         self.program.write_text(
-            f"""#!/usr/bin/python3
+            f"""#!{sys.executable}
 import os
 files = [fd for fd in range(1000) if os.path.exists(f"/proc/self/fd/{{fd}}")]
 print(files, os.readlink("/proc/self/fd/2"), list(open("/proc/self/environ")), file=open("{seen}", "w"), flush=True)

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """kafka-python as an outside judge of the record batches: it reads what we build, and we read what it builds.
 
     batch_oracle.py PATH_OF_BATCH_TEXT
@@ -11,13 +11,9 @@ import subprocess
 import sys
 import unittest
 
-try:
-    import kafka.codec
-    from kafka.record.default_records import DefaultRecordBatch, DefaultRecordBatchBuilder
-    from kafka.record.memory_records import MemoryRecords
-except ImportError as missing:
-    print(f"skipped: {missing} (Debian: python3-kafka)")
-    sys.exit(77)
+import kafka.codec
+from kafka.record.default_records import DefaultRecordBatch, DefaultRecordBatchBuilder
+from kafka.record.memory_records import MemoryRecords
 
 BATCH_TEXT = ""
 BASE_MS = 1_700_000_000_000
