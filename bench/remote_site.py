@@ -37,7 +37,7 @@ from uplink import Uplink
 
 DEVICES = 1000
 NARROW_BYTES_PER_S, NARROW_DELAY_S = 32000, 0.3
-MIRROR_MAKER = "org.apache.kafka:connect-mirror:4.3.2"
+MIRROR_MAKER = f"org.apache.kafka:connect-mirror:{kafka_java.VERSION}"
 DAY_S = 86400
 SETTLE_S = 63  # by then, segments are synced and closed, the audit log has its repeats, and the scrub has run
 CLOSE_SOON = "plugins.storage_mmap.idle_close_ms=30s"  # so that a site is idle after SETTLE_S

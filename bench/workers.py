@@ -31,7 +31,6 @@ from measure import Failure, harness
 import kafka_java
 import kafka_queue
 import kafka_wire
-import packages
 
 NODES, PARTITIONS, RATIO_MAX = 3, 6, 1.1
 SETTLE_S = 3  # three heartbeats, so that each worker has its final partitions
@@ -72,9 +71,6 @@ def start_workers(servers, job_ms, lines):
         lines.put(None)
 
     workers = [scenario for scenario in SCENARIOS for _ in range(scenario.workers)]
-    library = packages.install(
-        "share-consumer", [sys.executable, "-m", "pip", "install", "--target", ".", "confluent-kafka==2.16.2"]
-    )
     java = kafka_java.command(
         os.path.join(measure.HERE, "loads/SlowWorkers.java"),
         servers.bootstrap,
@@ -82,10 +78,7 @@ def start_workers(servers, job_ms, lines):
         *(f"{each.name}:{JAVA_MODES[each.client]}" for each in workers if each.client in JAVA_MODES),
     )
     python = [
-        "env",
-        f"PYTHONPATH={library}",
         sys.executable,
-        "-S",
         os.path.join(measure.HERE, "loads/slow_workers.py"),
         servers.bootstrap,
         str(job_ms),

@@ -218,7 +218,7 @@ def self_test():
         (check_python("tests/a/test_a.py", "import os, test_b\n"), "test_b is a test"),
         (check_python("bench/a.py", "def f():\n    from test_b import c\n"), "test_b is a test"),
         (check_python("tests/a/test_a.py", "class Case(harness.TestCase):\n"), "name the class"),
-        (check_python("tests/a/test_a.py", "#!/usr/bin/python3\nimport harness\n"), "begins with"),
+        (check_python("tests/a/test_a.py", "#!/usr/bin/env python3\nimport harness\n"), "begins with"),
         (check_test_script("tests/a/test_a.py", TEST_SHEBANG + "\n", executable=False), "chmod +x"),
         (check_test_script("tests/a/test_a.py", "import cluster\n", executable=True), "begins with"),
         (check_readme("x", "# x\n## How to test\n"), "no heading 'Purpose'"),
@@ -230,7 +230,7 @@ def self_test():
     )
     clean += check_text("a.c", "TODO(#7)\n") + check_readme("x", "## Purpose\n## How to test\n")
     clean += check_python("tests/a/test_a.py", "#!/usr/bin/env tests/python\nimport harness\nclass CaseFolding:\n")
-    clean += check_python("bench/a.py", "#!/usr/bin/python3\nsys.path.insert(0, lib)\nimport harness\n")
+    clean += check_python("bench/a.py", "#!/usr/bin/env python3\nsys.path.insert(0, lib)\nimport harness\n")
     clean += check_test_script("tests/a/test_a.py", TEST_SHEBANG + "\n", executable=True)
     clean += check_words(["a " * (MARKDOWN_WORDS_LIMIT - 1)])
     bad = [want for got, want in cases if not any(want in line for line in got)]

@@ -38,7 +38,7 @@ Summary: A broker for tests of Kafka applications, with pytest fixtures
 License: Apache-2.0; the bundled libraries have their own licences
 Classifier: Framework :: Pytest
 Classifier: Typing :: Typed
-Requires-Python: >=3.9
+Requires-Python: >=3.15
 """
 
 WHEEL = """\

@@ -29,6 +29,10 @@ def run(*command: str) -> None:
 
 
 def check_system() -> None:
+    # pip would report the wheel's Requires-Python only after this hook, and without saying where to get it.
+    if sys.version_info < (3, 15):
+        fail("StreamIt needs Python 3.15 or later. Get it from https://www.python.org/downloads/")
+
     if shutil.which("apt-get") is None:
         fail("StreamIt's wheel is built from Debian's packages, and this system has no apt-get.", OTHER_WAY)
 
@@ -68,7 +72,8 @@ def build_wheel(wheel_directory: str, config_settings: object = None, metadata_d
             fail("StreamIt's wheel needs all plugins, but:", left_out.rstrip(), OTHER_WAY)
 
         run("ninja", "-C", build, "-j", str(len(os.sched_getaffinity(0))), "programs")
-        run("tools/dist.sh", "--wheel", build)
+        path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"  # its scripts run with this Python
+        run("env", f"PATH={path}", "tools/dist.sh", "--wheel", build)
         (wheel,) = Path(build, "dist").glob("*.whl")
         shutil.copy(wheel, wheel_directory)
         return wheel.name

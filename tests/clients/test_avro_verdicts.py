@@ -15,7 +15,7 @@ import harness
 import kafka_java
 
 HERE = os.path.dirname(os.path.abspath(__file__))
-AVRO = "org.apache.avro:avro:1.12.0"
+AVRO = "org.apache.avro:avro:1.12.2"
 PAIRS = 5000
 PRIMITIVES = ["null", "boolean", "int", "long", "float", "double", "bytes", "string"]
 LOGICAL = {"int": {"logicalType": "date"}, "bytes": {"logicalType": "decimal", "precision": 9, "scale": 2}}

@@ -1,8 +1,8 @@
 #!/usr/bin/env tests/python
 """gRPC for Go, which shares no code with gRPC's C core, on both transport plugins: a program of ours, and grpcurl.
 
-The program is built from Debian's packages, with the command of docs/guides/applications.md. Debian has no grpcurl: one
-on the PATH is used, or else the `go` on the PATH builds it. Without either, its test is skipped.
+The stubs are generated with the command of docs/guides/applications.md. A grpcurl on the PATH is used, or else `go`
+builds it. Without either, its test is skipped.
 """
 
 import json
@@ -13,10 +13,16 @@ import subprocess
 
 import guides
 import harness
+from packages import install
 from secured_node import PASSWORD, SecuredNodeCase
 
 PLUGINS = ("transport_grpc.so", "transport_grpc_core.so")
 GRPCURL = "github.com/fullstorydev/grpcurl/cmd/grpcurl@v1.9.4"
+MODULES = ("google.golang.org/grpc@v1.86.0", "google.golang.org/protobuf@v1.36.12")
+GENERATORS = (
+    "google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.12",
+    "google.golang.org/grpc/cmd/protoc-gen-go-grpc@v1.6.2",
+)
 
 
 class Go(SecuredNodeCase):
@@ -40,9 +46,14 @@ class Go(SecuredNodeCase):
                 shutil.rmtree(node.data_dir)
 
     def generate(self, name):
-        """A folder with the package streamitpb."""
-        folder = self.path("go", "src", name)
+        """A module with the package streamitpb."""
+        steps = (["sh", "-c", f'GOBIN="$PWD" go install {generator}'] for generator in GENERATORS)
+        generators = install("go-generators", ["go", "version"], *steps)
+
+        folder = self.path("go", name)
         os.makedirs(folder)
+        self.output("go", "mod", "init", name, cwd=folder)
+        self.output("go", "get", *MODULES, cwd=folder)
         guide = harness.read(os.path.join(harness.ROOT, "docs", "guides", "applications.md")).decode()
         self.output(
             "sh",
@@ -50,20 +61,12 @@ class Go(SecuredNodeCase):
             re.search(r"```\n(M=.*?)```", guide, re.S)[1],
             cwd=folder,
             PROTO=os.path.join(harness.ROOT, "proto"),
+            PATH=f"{generators}:{os.environ['PATH']}",
         )
         return folder
 
     def build(self, folder):
-        self.output(
-            "/usr/bin/go",
-            "build",
-            cwd=folder,
-            GO111MODULE="off",
-            GOROOT="",
-            GOFLAGS="",
-            GOCACHE=self.path("cache"),
-            GOPATH=f"{self.path('go')}:/usr/share/gocode",
-        )
+        self.output("go", "build", "-mod=mod", "-buildvcs=false", "-gcflags=all=-N -l", cwd=folder, CGO_ENABLED="0")
 
     def test_the_programs_of_the_guide(self):
         app, commands = self.generate("app"), []

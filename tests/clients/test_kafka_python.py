@@ -1,22 +1,15 @@
 #!/usr/bin/env tests/python
-"""kafka-python (Debian's python3-kafka), a judge from outside, reads the segments that a node wrote."""
+"""kafka-python, a judge from outside, reads the segments that a node wrote."""
 
 import os
-import sys
-import unittest
 
 import harness
 import written
 
-try:
-    from kafka.record import MemoryRecords
-except ImportError as missing:
-    MemoryRecords = None
-    WHY = str(missing)
+from kafka.record import MemoryRecords
 
 
 class Segments(harness.TestCase):
-    @unittest.skipIf(MemoryRecords is None, "python3-kafka is not there")
     def test_every_batch_of_every_segment(self):
         node = self.node()
         node.start()
@@ -49,7 +42,4 @@ class Segments(harness.TestCase):
 
 
 if __name__ == "__main__":
-    if MemoryRecords is None:
-        print(f"skipped: {WHY}", file=sys.stderr)
-        sys.exit(77)
     harness.main()

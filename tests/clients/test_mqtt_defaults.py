@@ -1,6 +1,7 @@
 #!/usr/bin/env tests/python
 """Mosquitto's bridge and Paho use the plugin mqtt with their default settings."""
 
+import functools
 import os
 import queue
 import shutil
@@ -14,6 +15,7 @@ from mqtt_case import MqttCase
 
 MOSQUITTO = shutil.which("mosquitto", path=f"{os.environ['PATH']}:/usr/sbin")
 STATE = "$SYS/broker/connection/+/state"
+paho_client = functools.partial(paho.Client, paho.CallbackAPIVersion.VERSION2)
 
 
 @unittest.skipUnless(MOSQUITTO and shutil.which("mosquitto_pub"), "needs mosquitto and mosquitto-clients")
@@ -121,7 +123,7 @@ class Paho(MqttCase):
 
     def test_a_full_store_stops_no_device(self):
         self.begin('retained_bytes_max = "4K";')
-        door = self.connect(paho.Client())
+        door = self.connect(paho_client())
         sent = [door.publish(f"t/{i}", "open", qos=1 + i % 2, retain=i % 3 > 0) for i in range(100)]
         harness.until("all are acknowledged", lambda: all(each.is_published() for each in sent))
         self.assertEqual(self.stored(form="%k"), [str(i) for i in range(100)])
@@ -130,7 +132,7 @@ class Paho(MqttCase):
         self.begin()
         for version in paho.MQTTv31, paho.MQTTv311, paho.MQTTv5:
             devices = bytes([version]) * 1_200_000
-            gateway = self.connect(paho.Client(protocol=version))
+            gateway = self.connect(paho_client(protocol=version))
             harness.until("it is acknowledged", gateway.publish("t/devices", devices, qos=1, retain=True).is_published)
 
             messages = queue.SimpleQueue()
@@ -142,14 +144,14 @@ class Paho(MqttCase):
     def test_a_goodbye_without_waiting_sends_no_will(self):
         self.begin()
         for i in range(10):
-            sensor = paho.Client("sensor")
+            sensor = paho_client("sensor")
             sensor.will_set("t/will", "offline")
             self.connect(sensor).publish("t/state", "asleep", qos=1, retain=True)
             sensor.publish("t/reading", i, qos=1)
             self.disconnect(sensor)
             harness.until("the reading is stored", lambda: f"reading={i}" in self.stored())
 
-        self.connect(paho.Client("sensor"))
+        self.connect(paho_client("sensor"))
         self.assertNotIn("will=offline", self.stored())
 
     def test_a_persistent_session_outlasts_a_restart(self):
@@ -157,8 +159,8 @@ class Paho(MqttCase):
         events = queue.SimpleQueue()
 
         def device():
-            client = paho.Client("valve", clean_session=False)
-            client.on_subscribe = lambda _, __, ___, granted: events.put(granted)
+            client = paho_client("valve", clean_session=False)
+            client.on_subscribe = lambda _, __, ___, granted, ____: events.put(tuple(code.value for code in granted))
             client.on_message = lambda _, __, each: events.put(each.payload)
             return self.connect(client)
 

@@ -45,8 +45,7 @@ class RestProxy(harness.TestCase):
         return [(record["key"], record["value"]) for record in map(json.loads, lines.out.splitlines())]
 
     def test_json_in_version_2(self):
-        pip = [sys.executable, "-m", "pip", "install", "--target", ".", "nlp-kafka-rest-api==1.0.0"]
-        self.run_client(sys.executable, "-c", PYTHON, PYTHONPATH=install("rest-proxy-python", pip))
+        self.run_client(sys.executable, "-c", PYTHON)
         self.assertEqual(
             self.stored(),
             [('"a"', '{"endpoint":"e","payload":{"n":1}}'), ('"b"', '{"endpoint":"e","payload":"\\u00e9"}')],

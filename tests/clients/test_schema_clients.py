@@ -27,19 +27,17 @@ SOURCES = os.path.join(os.path.dirname(os.path.abspath(__file__)), "schemas")
 TYPES = ["AVRO", "JSON", "PROTOBUF"]
 GO_MODULES = [
     f"github.com/twmb/franz-go@v{VERSIONS['franz-go']}",
-    "github.com/twmb/franz-go/pkg/sr@v1.9.0",
+    "github.com/twmb/franz-go/pkg/sr@v1.10.1",
     "github.com/hamba/avro/v2@v2.31.0",
     "github.com/bufbuild/protocompile@v0.14.1",
     "google.golang.org/protobuf@v1.36.12",
 ]
 # Maven Central lacks Confluent's serializers. This jar contains Confluent's client, with Avro only.
-FLINK_FORMAT = "org.apache.flink:flink-sql-avro-confluent-registry:2.0.0"
+FLINK_FORMAT = "org.apache.flink:flink-sql-avro-confluent-registry:2.3.0"
 
 
 def python_program():
-    package = f"confluent-kafka[avro,json,protobuf]=={VERSIONS['confluent-kafka']}"
-    folder = install("schemas-pypi", [sys.executable, "-m", "pip", "install", "--no-compile", "--target", ".", package])
-    return ["env", f"PYTHONPATH={folder}", sys.executable, "-S", f"{SOURCES}/application.py"]
+    return [sys.executable, f"{SOURCES}/application.py"]
 
 
 def node_program():

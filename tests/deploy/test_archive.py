@@ -158,7 +158,7 @@ class OldGlibc(harness.TestCase):
         create = ("micromamba", "create", "--yes", "--quiet", "--no-pyc", "--channel", "conda-forge", "--prefix")
         containers.sh(*create, old, "sysroot_linux-64=2.34", "libstdcxx-ng=11.4.0", "libgcc-ng=11.4.0")
         tools = "bash", "coreutils", "diffutils", "gzip", "sed", "tar"
-        containers.sh(*create, f"{root}/usr", "python=3.9", "pip", *tools)
+        containers.sh(*create, f"{root}/usr", "python=3.15", "pip", *tools)
 
         # The loader searches /lib64, so our programs do not find the libraries of these tools in /usr/lib.
         os.rename(f"{old}/x86_64-conda-linux-gnu/sysroot/lib64", f"{root}/lib64")

@@ -24,6 +24,7 @@ FIXTURE_TEST = """def test_a_record(streamit):
     streamit.cli("produce", "t", input="kept")
     assert streamit.cli("consume", "t", "--until-end") == "kept\\n"
 """
+PYTHON = os.path.realpath(sys.executable)  # outside the checkout
 
 
 @unittest.skipIf(containers.missing(), f"this needs {containers.missing()}")
@@ -86,8 +87,8 @@ class CMake(FromUrl):
 class Pip(FromUrl):
     def test_missing_packages_are_named_before_anything_is_compiled(self):
         url = self.publish("build libfirst-absent-dev\ndist second-absent\nslow not-needed\n")
-        pip = [sys.executable, "-m", "pip", "install", "--no-index", "--target", "site"]
-        output = self.as_user(*pip, f"git+{url}", status=1)
+        self.as_user(PYTHON, "-m", "venv", "venv")
+        output = self.as_user("venv/bin/pip", "install", "--no-index", f"git+{url}", status=1)
 
         self.assertIn("apt-get install --no-install-recommends libfirst-absent-dev second-absent\n", output)
         self.assertNotRegex(output, "Building wheel|Traceback")
@@ -95,7 +96,8 @@ class Pip(FromUrl):
 
 class PipBuilds(FromUrl):
     def test_the_command_and_the_fixtures_work(self):
-        self.as_user(sys.executable, "-m", "venv", "--system-site-packages", "venv")
+        self.as_user(PYTHON, "-m", "venv", "venv")
+        subprocess.run([self.path("venv/bin/pip"), "install", "--quiet", "pytest"], check=True)
         self.as_user("venv/bin/pip", "install", "--no-index", f"git+{self.publish()}")
 
         self.assertIn(

@@ -17,7 +17,6 @@ import containers
 import harness
 import kafka_java
 import shipped_plugins
-from packages import install
 
 HERE = os.path.dirname(os.path.abspath(__file__))
 SIZE_MAX_MB = 45
@@ -191,16 +190,13 @@ class Image(harness.TestCase):
 
     def test_testcontainers_for_java(self):
         jars = kafka_java.fetched(
-            "org.testcontainers:kafka:1.21.4", f"org.apache.kafka:kafka-clients:{kafka_java.VERSION}"
+            "org.testcontainers:testcontainers-kafka:2.0.5", f"org.apache.kafka:kafka-clients:{kafka_java.VERSION}"
         )
         output = self.with_podman(*kafka_java.JAVA, "-cp", f"{jars}/*", f"{HERE}/clients/Modules.java")
         self.assertEqual(output.split(), ["apache", "confluent", "zookeeper", "kraft"])
 
     def test_testcontainers_for_python(self):
-        pip = [sys.executable, "-m", "pip", "install", "--no-compile", "--target", "."]
-        folder = install("testcontainers", [*pip, "testcontainers==4.15.0", "packaging"])
-
-        output = self.with_podman("env", f"PYTHONPATH={folder}", sys.executable, f"{HERE}/clients/modules.py")
+        output = self.with_podman(sys.executable, f"{HERE}/clients/modules.py")
         self.assertEqual(output.split(), ["zookeeper", "kraft"])
 
 

@@ -201,10 +201,8 @@ class Compaction(harness.TestCase):
 
     def judge(self, node, records):
         """Another client's code reads the files. Compaction may have gone on after `records` were read."""
-        try:
-            from kafka.record.memory_records import MemoryRecords
-        except ImportError:
-            return
+        from kafka.record.memory_records import MemoryRecords
+
         found = []
         for path in node.segments("t", 0):
             batches = MemoryRecords(harness.read(path))

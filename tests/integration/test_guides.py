@@ -17,7 +17,7 @@ class Guides(harness.TestCase):
         script = block("applications.md", "sh", index)
         self.assertIn("PROTO=/usr/local/share/streamit/proto\n", script)
         script = script.replace("/usr/local/share/streamit/proto", os.path.join(harness.ROOT, "proto"))
-        script = re.sub(r"^apt-get .*\n", "", script, flags=re.M).replace("python3", sys.executable)
+        script = re.sub(r"^pip install .*\n", "", script, flags=re.M).replace("python3", sys.executable)
         subprocess.run(["sh", "-e", "-c", script], cwd=self.folder, check=True)
 
     def run_block(self, index, server, also=()):

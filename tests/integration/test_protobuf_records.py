@@ -50,8 +50,7 @@ class RandomSchema(random_protobuf.Messages):
         self.pool = descriptor_pool.DescriptorPool()
         for file in compiled(folder, "p.proto"):
             self.pool.Add(file)
-        self.factory = message_factory.MessageFactory(self.pool)
-        self.factory.GetMessages(["p.proto"])
+        message_factory.GetMessageClassesForFiles(["p.proto"], self.pool)
 
     def type(self):
         named = [*(f".{name}" for name in self.indexes), "State", *(f"google.{name}" for name in self.TYPES)]

@@ -12,7 +12,7 @@ import harness
 import kafka_java
 
 CONVERTER = "org.apache.kafka.connect.json.JsonConverter"
-DEBEZIUM = "3.7.1.Final"
+DEBEZIUM = "3.8.0.Final"
 
 
 class Connect(java_case.JavaCase):

@@ -1,5 +1,5 @@
 #!/usr/bin/env tests/python
-"""ConsumerGroupHeartbeat and ConsumerGroupDescribe (KIP-848). Debian's clients are too old for them."""
+"""ConsumerGroupHeartbeat and ConsumerGroupDescribe (KIP-848)."""
 
 from offsets_case import OffsetsCase, harness, kafka_wire, settled
 

@@ -2,10 +2,8 @@
 """A site names the true cause of whatever its centre does not store: with StreamIt or Kafka as the centre, and with the
 system's librdkafka or that of the container image."""
 
-import glob
 import os
 import shlex
-import sys
 import time
 
 import cluster
@@ -15,8 +13,6 @@ import kafka_java
 import mirrors
 import packages
 from forwarder_case import ForwarderCase, conditions, numbered, produce, read
-
-IMAGE_LIBRDKAFKA = "2.8.0"
 
 
 class StreamIt(ForwarderCase):
@@ -80,10 +76,7 @@ class Kafka(StreamIt):
 
 class NewLibrary(StreamIt):
     def site_prefix(self):
-        """The wheel of confluent-kafka has the library with all that it needs."""
-        pip = [sys.executable, "-m", "pip", "install", "--no-deps", "--only-binary=:all:", "--target", "."]
-        wheel = packages.install("image-librdkafka", [*pip, f"confluent-kafka=={IMAGE_LIBRDKAFKA}"])
-        (library,) = glob.glob(f"{wheel}/confluent_kafka.libs/librdkafka-*")
+        library = packages.image_librdkafka()
         os.symlink(library, self.path("librdkafka.so.1"))
         return ["env", f"LD_LIBRARY_PATH={self.folder}:{os.path.dirname(library)}"]
 

@@ -14,7 +14,7 @@ import kafka
 import kafka_java
 import mirrors
 
-VERSION = "4.3.2"  # Maven has no connect-mirror 4.4.0
+VERSION = kafka_java.VERSION
 CLASSES = {
     "kafka-topics.sh": "TopicCommand",
     "kafka-consumer-groups.sh": "consumer.group.ConsumerGroupCommand",

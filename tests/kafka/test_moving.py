@@ -2,19 +2,17 @@
 """streamit-mirror from Kafka itself: the steps of docs/guides/moving-from-kafka.md, and a Flink job that moves with its
 savepoint."""
 
-import glob
 import hashlib
 import os
 import re
 import shlex
-import sys
+import subprocess
 import time
 from unittest import mock
 
 import java_case
 
 import certificates
-import confluent_kafka
 import harness
 import kafka_java
 import kafka_queue
@@ -22,11 +20,10 @@ import kafka_transactions
 import kafka_wire
 import mirrors
 from mirrors import create, produce, read
-from packages import install
+from packages import image_librdkafka
 from record_batch import Record
 
-FLINK = "2.2.0"
-LIBRDKAFKA = "2.8.0"  # as in the image
+FLINK = "2.3.0"  # the latest one that has a connector for Kafka
 SETTINGS = {
     "log.retention.hours": 9600,
     "log.cleaner.backoff.ms": 200,
@@ -113,7 +110,7 @@ class Moving(mirrors.MirrorCase, java_case.JavaCase):
         libs = kafka_java.fetched(
             f"org.apache.flink:flink-clients:{FLINK}",
             f"org.apache.flink:flink-connector-base:{FLINK}",
-            "org.apache.flink:flink-connector-kafka:5.0.0-2.2",
+            "org.apache.flink:flink-connector-kafka:5.1.0-2.3",
         )
         job = self.java(
             "flink",
@@ -150,20 +147,7 @@ class CurrentKafka(mirrors.MirrorCase, java_case.JavaCase):
 
     def new_librdkafka(self):
         """Programs that start in this context load the library from Confluent's package for Python."""
-        folder = install(
-            "librdkafka",
-            [
-                sys.executable,
-                "-m",
-                "pip",
-                "install",
-                "--only-binary=:all:",
-                "--target",
-                ".",
-                f"confluent-kafka=={LIBRDKAFKA}",
-            ],
-        )
-        (library,) = glob.glob(os.path.join(folder, "confluent_kafka.libs", "librdkafka*"))
+        library = image_librdkafka()
         os.symlink(library, self.path("librdkafka.so.1"))
         return mock.patch.dict(os.environ, LD_LIBRARY_PATH=f"{self.folder}:{os.path.dirname(library)}")
 
@@ -219,7 +203,7 @@ class CurrentKafka(mirrors.MirrorCase, java_case.JavaCase):
             "--idle-ms",
             1,
         )
-        if confluent_kafka.libversion()[1] < 0x02060100:
+        if subprocess.call(["pkg-config", "--atleast-version=2.6.1", "rdkafka"]) != 0:
             refused = self.mirror_with(*args)
             harness.until("the advice", lambda: "needs librdkafka 2.6.1" in refused.result().err)
             refused.kill()

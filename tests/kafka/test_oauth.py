@@ -22,7 +22,7 @@ LOGIN = "org.apache.kafka.common.security.oauthbearer.OAuthBearerLogin"
 class Clients(kafka_security.KafkaSecurityCase):
     def begin(self, lifetime_s=3600):
         folder = install(
-            "oauth", ["npm", "install", "--prefix", ".", "--no-audit", "--ignore-scripts", "oauth2-mock-server@9.3"]
+            "oauth", ["npm", "install", "--prefix", ".", "--no-audit", "--ignore-scripts", "oauth2-mock-server@9.4"]
         )
         program = shutil.copy(os.path.join(kafka_libraries.SOURCES, "provider.mjs"), folder)
         provider = self.enterContext(harness.spawn(["node", program, str(lifetime_s)], stdout=subprocess.PIPE))

@@ -1,5 +1,5 @@
 #!/usr/bin/env tests/python
-"""The requests of share groups, and the settings of groups. Debian's clients are too old for them."""
+"""The requests of share groups, and the settings of groups."""
 
 import functools
 import socket

@@ -1,5 +1,5 @@
 #!/usr/bin/env tests/python
-"""Debian's kcat, confluent_kafka and kafka-python write and read records: with every codec, from compacted topics, and
+"""Debian's old kcat, confluent_kafka and kafka-python write and read records: with every codec, from compacted topics, and
 while a leader is killed."""
 
 import os
@@ -15,15 +15,10 @@ import record_batch
 from kafka_wire import Error
 from record_batch import Record
 
-try:
-    import confluent_kafka
-    import kafka
-except ImportError:
-    confluent_kafka = kafka = None
+import confluent_kafka
+import kafka
 
-NEEDS_CLIENTS = unittest.skipIf(
-    kafka is None or not shutil.which("kcat"), "needs kcat, python3-confluent-kafka and python3-kafka"
-)
+NEEDS_CLIENTS = unittest.skipUnless(shutil.which("kcat"), "needs kcat")
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]  # by their numbers
 NOW = 1700000000000
 WAIT_MS = int(harness.WAIT_S * 1000)

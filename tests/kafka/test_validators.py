@@ -8,7 +8,6 @@ import sys
 import harness
 import kafka_java
 import kafka_libraries
-from packages import install
 from registry_case import instances
 
 
@@ -54,18 +53,15 @@ class Clients(harness.TestCase):
         self.assertEqual(self.stored(), ["1", "2"])
 
     def test_librdkafka_with_the_avro_serializer(self):
-        package = f"confluent-kafka[avro]=={kafka_libraries.VERSIONS['confluent-kafka']}"
-        folder = install("avro", [sys.executable, "-m", "pip", "install", "--no-compile", "--target", ".", package])
         registry = self.node("registry", config=harness.with_plugins(self.folder, instances())).start()
         url = f"http://{registry._address('registry_http')}"
         command = [
             sys.executable,
-            "-S",
             os.path.join(kafka_libraries.SOURCES, "validated.py"),
             self.begin("validator_schema_id", f"plugins.v.url={url}"),
             url,
         ]
-        out = subprocess.check_output(command, text=True, timeout=harness.WAIT_S, env={"PYTHONPATH": folder})
+        out = subprocess.check_output(command, text=True, timeout=harness.WAIT_S, env={})
         self.assertEqual(out.split(), ["0", "INVALID_RECORD", "1"])
 
 

@@ -12,7 +12,7 @@ import avro.schema
 import harness
 import random_protobuf
 from decode_examples import logical, record
-from google.protobuf import descriptor_pb2, json_format
+from google.protobuf import descriptor_pb2, json_format, message_factory
 
 # ---- Avro ----
 
@@ -130,7 +130,7 @@ class Protobuf(random_protobuf.Messages):
         super().__init__(folder, random.Random(harness.seed()))
 
     def empty(self, name):
-        return self.factory.GetPrototype(self.pool.FindMessageTypeByName(name))()
+        return message_factory.GetMessageClass(self.pool.FindMessageTypeByName(name))()
 
     def order(self, value):
         """What follows the schema id in a record of shop.orders.Order."""

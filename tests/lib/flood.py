@@ -31,7 +31,7 @@ def encode(number, value):
 
 
 def is_repeated(field):
-    return field.label == Field.LABEL_REPEATED
+    return field.is_repeated
 
 
 def is_text(field):

@@ -1,7 +1,6 @@
 """A site with the plugin forwarder_kafka, its centre, and the link between them."""
 
 import collections
-import ctypes
 import json
 import re
 
@@ -52,10 +51,6 @@ def number_of(record):
 
 def _record_of(message):
     headers = message.headers() or []
-    for _, value in headers:
-        if value is None:  # Debian's binding returns it without a reference, and Python would abort at its exit
-            ctypes.pythonapi.Py_IncRef(ctypes.py_object(None))
-
     origin = None
     if headers and headers[-1][0] == "streamit-origin":
         site, topic, source, epoch, offset = headers.pop()[1].decode().split("/")

@@ -2,6 +2,7 @@
 
 import functools
 import glob
+import importlib.metadata
 import os
 import shutil
 import subprocess
@@ -12,9 +13,7 @@ from packages import install
 
 SOURCES = os.path.join(harness.ROOT, "tests", "kafka", "clients")
 VERSIONS = {
-    "confluent-kafka": "2.16.2",
-    "kafka-python": "3.0.13",
-    "aiokafka": "0.15.0",
+    **{name: importlib.metadata.version(name) for name in ("confluent-kafka", "kafka-python", "aiokafka")},
     "KafkaJS": "2.2.4",
     "kafka-go": "0.4.51",
     "franz-go": "1.22.6",
@@ -23,36 +22,13 @@ VERSIONS = {
 GO_MODULES = [
     f"github.com/segmentio/kafka-go@v{VERSIONS['kafka-go']}",
     f"github.com/twmb/franz-go@v{VERSIONS['franz-go']}",
-    "github.com/twmb/franz-go/pkg/kadm@v1.20.1",
+    "github.com/twmb/franz-go/pkg/kadm@v1.20.2",
     f"github.com/IBM/sarama@v{VERSIONS['sarama']}",
 ]
 
 
 def python_program():
-    packages = [f"{name}=={VERSIONS[name]}" for name in ("confluent-kafka", "kafka-python", "aiokafka")]
-    folder = install(
-        "pypi",
-        [
-            sys.executable,
-            "-m",
-            "pip",
-            "install",
-            "--target",
-            ".",
-            *packages,
-            "cramjam",
-            "lz4",
-            "python-snappy",
-            "zstandard",
-        ],
-    )
-    return [
-        "env",
-        f"PYTHONPATH={folder}",
-        sys.executable,
-        "-S",
-        os.path.join(SOURCES, "application.py"),
-    ]  # -S: not Debian's versions
+    return [sys.executable, os.path.join(SOURCES, "application.py")]
 
 
 def node_program():

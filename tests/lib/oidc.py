@@ -1,4 +1,4 @@
-"""An identity provider for tests: keys and tokens from python3-jwt, and an HTTPS server for its discovery document and
+"""An identity provider for tests: keys and tokens from PyJWT, and an HTTPS server for its discovery document and
 key set."""
 
 import functools
@@ -37,14 +37,8 @@ def jwk(name, **members):
         public = {"kty": "oct", "k": digits(key)}
     elif isinstance(key, rsa.RSAPrivateKey):
         public = json.loads(jwt.algorithms.RSAAlgorithm.to_jwk(key.public_key()))
-    else:  # python3-jwt 2.6 drops leading zeros, which RFC 7518 requires
-        point = key.public_key().public_numbers()
-        public = {
-            "kty": "EC",
-            "crv": "P-256",
-            "x": digits(point.x.to_bytes(32, "big")),
-            "y": digits(point.y.to_bytes(32, "big")),
-        }
+    else:
+        public = json.loads(jwt.algorithms.ECAlgorithm.to_jwk(key.public_key()))
     return {**public, "kid": name, **members}
 
 

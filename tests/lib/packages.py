@@ -1,11 +1,15 @@
-"""Packages that Debian does not have, for the tests with the label `extra`."""
+"""Packages that neither Debian nor tools/requirements.txt has, for the tests with the label `extra`."""
 
+import glob
 import os
 import shutil
 import subprocess
+import sys
 import unittest
 
 import harness
+
+IMAGE_LIBRDKAFKA = "2.8.0"
 
 
 def install(name, *commands):
@@ -25,3 +29,12 @@ def install(name, *commands):
     with open(stamp, "w", encoding="utf-8") as file:
         file.write(repr(commands))
     return folder
+
+
+def image_librdkafka():
+    """The path of librdkafka in the image's version. It comes from an old wheel of confluent-kafka, which has all that
+    it needs. No Python code of that wheel runs."""
+    pip = [sys.executable, "-m", "pip", "install", "--no-deps", "--only-binary=:all:", "--python-version=3.13"]
+    folder = install("image-librdkafka", [*pip, "--target", ".", f"confluent-kafka=={IMAGE_LIBRDKAFKA}"])
+    (library,) = glob.glob(f"{folder}/confluent_kafka.libs/librdkafka-*")
+    return library

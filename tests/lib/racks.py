@@ -1,4 +1,4 @@
-"""A cluster whose nodes each have a rack of their own, and Debian's librdkafka as its client."""
+"""A cluster whose nodes each have a rack of their own, and librdkafka as its client."""
 
 import confluent_kafka
 

@@ -97,13 +97,12 @@ class Messages:
         files.MergeFromString(Path(folder, "own.pb").read_bytes())
 
         self.rng, self.files, self.pool = rng, files.file[-2:], descriptor_pool.DescriptorPool()
-        self.factory = message_factory.MessageFactory(self.pool)
         for file in files.file:
             self.pool.Add(file)
 
         self.zeros = {}
         for name in "shop.orders.Item", "shop.orders.Order", "shop.orders.Order.Item":
-            defaults = json_format.MessageToDict(type(self.message(name))(), including_default_value_fields=True)
+            defaults = json_format.MessageToDict(type(self.message(name))(), always_print_fields_with_no_presence=True)
             self.zeros[name] = {field: value for field, value in defaults.items() if value not in ([], {})}
 
     def register(self, registry):
@@ -168,9 +167,9 @@ class Messages:
                     self.fill(target[name], depth)
                 else:
                     target[name] = self.scalar(value)
-        elif field.label == field.LABEL_REPEATED and field.message_type:
+        elif field.is_repeated and field.message_type:
             self.fill(target.add(), depth)
-        elif field.label == field.LABEL_REPEATED:
+        elif field.is_repeated:
             target.extend(self.scalar(field) for _ in range(self.rng.randrange(4)))
         elif field.message_type:
             self.fill(target, depth)
@@ -178,7 +177,7 @@ class Messages:
             setattr(message, field.name, self.scalar(field))
 
     def message(self, name):
-        message = self.factory.GetPrototype(self.pool.FindMessageTypeByName(name))()
+        message = message_factory.GetMessageClass(self.pool.FindMessageTypeByName(name))()
         self.fill(message, 0)
         return message
 

@@ -154,7 +154,7 @@ class Clients(MqttCase, cluster.ClusterCase):
         for version, protocol in ("311", paho.MQTTv311), ("5", paho.MQTTv5):
             with self.subTest(version=version):
                 messages, node = queue.SimpleQueue(), self.brokers[1]
-                client = paho.Client(f"paho-{version}", protocol=protocol)
+                client = paho.Client(paho.CallbackAPIVersion.VERSION2, f"paho-{version}", protocol=protocol)
                 client.on_connect = lambda client, *_: client.subscribe(f"+/{version}/#", qos=2)
                 client.on_message = lambda _, __, each: messages.put((each.topic, each.payload, each.retain))
                 client.tls_set_context(self.ca.context())

@@ -159,7 +159,7 @@ class Page(html.parser.HTMLParser):
 
 
 def check(out):
-    """Yield a line for each bad URL of the finished site. The MkDocs of Debian 12 does not check anchors."""
+    """Yield a line for each bad URL of the finished site."""
     parse = functools.cache(Page)
     for path in sorted(out.rglob("*.html")):
         name = path.relative_to(out)

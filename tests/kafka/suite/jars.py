@@ -6,15 +6,16 @@ import os
 import kafka_java
 
 NEWEST = "4.4.0"
+# JUnit and Log4j have the versions that Kafka's jars are built for.
 TOOLS = (
     "org.junit.jupiter:junit-jupiter:5.14.4",
     "org.junit.jupiter:junit-jupiter-api:5.14.4",
     "org.junit.platform:junit-platform-commons:1.14.4",
     "org.junit.platform:junit-platform-launcher:1.14.4",
-    "org.mockito:mockito-junit-jupiter:5.20.0",
+    "org.mockito:mockito-junit-jupiter:5.25.0",
     "org.hamcrest:hamcrest:3.0",
-    "org.bouncycastle:bcpkix-jdk18on:1.82",
-    "org.javassist:javassist:3.30.2-GA",
+    "org.bouncycastle:bcpkix-jdk18on:1.87",
+    "org.javassist:javassist:3.33.0-GA",
     "org.apache.logging.log4j:log4j-core:2.25.5",
 )
 
