@@ -48,3 +48,4 @@ streamit_test(build_selection LABELS unit release COMMAND tests/test_selection.p
 streamit_test(build_full_suite LABELS unit release COMMAND tests/test_full_suite.py)
 streamit_test(build_skipped LABELS unit release COMMAND tests/test_skipped.py)
 streamit_test(build_cli_choice LABELS unit release COMMAND tests/test_cli_choice.py)
+streamit_test(build_environment LABELS unit release COMMAND tests/test_environment.py)

@@ -149,7 +149,7 @@ class JavaCase(cluster.ClusterCase):
 
     def java_command(self, main_class, *args, libs=None, log="System.err"):
         """The command line for a class of Kafka or of java/. It logs warnings."""
-        folders = [libs or kafka_java.libs(), kafka_java.fetched("org.slf4j:slf4j-simple:1.7.36")]
+        folders = [libs or kafka_java.libs(), kafka_java.fetched("org.slf4j:slf4j-simple:1.7.36")]  # as Kafka's API
         path = [classes(), self.path("classpath"), *(os.path.join(folder, "*") for folder in folders)]
         return [
             *kafka_java.JAVA,
