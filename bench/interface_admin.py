@@ -6,10 +6,10 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
 
-import confluent_kafka  # type: ignore[import]
+import confluent_kafka
 import harness
 import kafka_wire
-from confluent_kafka.admin import AdminClient, NewTopic  # type: ignore[import]
+from confluent_kafka.admin import AdminClient, NewTopic  # type: ignore[attr-defined]
 from grpc_client import Client, pb  # type: ignore[attr-defined]
 from interface_stage import PARTITIONS, SCHEMA, Http, Job, Stage, beside_kafka, expect, timed
 from registry_case import CONTENT_TYPE

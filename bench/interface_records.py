@@ -9,7 +9,7 @@ from functools import partial
 
 import measure  # first: it sets the path
 
-import confluent_kafka  # type: ignore[import]
+import confluent_kafka
 import kafka_queue
 import mqtt_wire
 import peers

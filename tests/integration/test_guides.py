@@ -149,6 +149,12 @@ class Guides(harness.TestCase):
         wait_committed(200)
         self.assertEqual(sorted(map(int, harness.read(out).split())), list(range(200)))
 
+    def test_the_certificates_for_kubernetes_pass_strict_checks(self):
+        """Python's clients make these by default."""
+        script = block("kubernetes.md", "sh").partition("\nkubectl")[0]
+        verify = "openssl verify -x509_strict -CAfile ca.crt tls.crt"
+        subprocess.run(["sh", "-ec", script + verify], cwd=self.folder, check=True)
+
     def test_the_syslog_example(self):
         syslog = f'syslog: {{ file = "{harness.BUILD}/tests/plugins/syslog.so"; }};'
         listener = 'transport_tcp: { protocol = "syslog"; host = "127.0.0.1"; port = 0; };'

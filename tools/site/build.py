@@ -31,18 +31,11 @@ INDEX = "docs/README.md"
 
 # The search multiplies the score of a page by the boost of its path. Headers and design notes have 1.
 BOOSTS = {"docs/guides/": 6, "api/commands.html": 3, "docs/reference/": 2}
-# Material 9 passes an entry's boost to its search library, lunr. Material 8, which Debian 12 has, needs this for it.
-PASS_BOOST = """
-{
-  const add = lunr.Builder.prototype.add;
-  lunr.Builder.prototype.add = function (entry) { add.call(this, entry, {boost: entry.boost}); };
-}
-"""
 
 
 def highlight(code, language, _attributes):
     try:
-        lexer = pygments.lexers.get_lexer_by_name(language or "text")
+        lexer = pygments.lexers.get_lexer_by_alias(language or "text")
     except pygments.util.ClassNotFound:
         lexer = pygments.lexers.TextLexer()
     spans = pygments.highlight(code, lexer, pygments.formatters.HtmlFormatter(nowrap=True))
@@ -136,10 +129,6 @@ def boost_search_results(out):
     for entry in index["docs"]:
         entry["boost"] = next((boost for start, boost in BOOSTS.items() if entry["location"].startswith(start)), 1)
     path.write_text(json.dumps(index, separators=(",", ":")), "utf-8")
-
-    (worker,) = out.glob("assets/javascripts/workers/search.*.js")
-    with worker.open("a", encoding="utf-8") as file:
-        file.write(PASS_BOOST)
 
 
 class Page(html.parser.HTMLParser):

@@ -82,13 +82,13 @@ class WholeSite(unittest.TestCase):
         link = "document.querySelector('.md-search-result__link')"
         page.wait(link)
 
-        # Typing saves building the index again for each query. A link has the words of its query.
+        # Typing saves building the index again for each query. The link to a match has the words of its query.
         found = {}
         for query in first_results:
             page.run("document.querySelector('.md-search__input').select()")
             page.call("Input.insertText", text=query)
             page.run("document.querySelector('.md-search__input').dispatchEvent(new KeyboardEvent('keyup'))")
-            page.wait(f"{link}?.search.includes('{query.split()[0]}')")
+            page.wait(f"""document.querySelector('.md-search-result__item a[href*="h={query.split()[0]}"]')""")
             found[query] = page.run(f"{link}.pathname.slice(1)")
         self.assertEqual(found, first_results)
 
