@@ -7,11 +7,11 @@
  * CPU time of three rounds, and the ratio of the two clusters; 10 is linear.
  */
 #include <math.h>
-#include <sys/param.h>
 
 #include "broker/catalog/replica_timers.h"
 #include "lib/base/xalloc.h"
 #include "raw.h"
+#include "streamit/minmax.h"
 
 enum { NODES = 100, RACKS = 4, REPLICATION = 3, SMALL = 10000, LARGE = 100000, ROUNDS = 3 };
 enum plan { BALANCE, REMOVAL, RELIEF, REPAIR, PLANS };

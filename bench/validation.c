@@ -8,10 +8,10 @@
  */
 #include <stdio.h>
 #include <stdlib.h>
-#include <sys/param.h>
 #include <time.h>
 
 #include "lib/serde/json_schema/json_schema.h"
+#include "streamit/minmax.h"
 
 enum { TEXT_BYTES_MAX = 1 << 20, ROUNDS = 40 };
 

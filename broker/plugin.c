@@ -14,7 +14,6 @@
  */
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "broker/broker_plugin.h"
 #include "broker/clients/clients.h"
@@ -36,6 +35,7 @@
 #include "lib/base/shutdown.h"
 #include "lib/base/xalloc.h"
 #include "streamit/identity.h"
+#include "streamit/minmax.h"
 #include "streamit/validator.h"
 
 enum {

@@ -1,7 +1,7 @@
 /* adaptive_batching.c -- adaptive batching; see adaptive_batching.h. */
 #include "adaptive_batching.h"
 
-#include <sys/param.h>
+#include "streamit/minmax.h"
 
 bool pace_holds(struct pace *pace, uint64_t now_us, uint64_t bytes, bool in_flight)
 {

@@ -6,9 +6,10 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 #include <time.h>
 #include <unistd.h>
+
+#include "streamit/minmax.h"
 
 enum { LEADERS_WAIT_MS = 2000 };
 

@@ -3,9 +3,9 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "lib/base/localhost.h"
+#include "streamit/minmax.h"
 
 static _Thread_local const struct sti_client *polling;
 

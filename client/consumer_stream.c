@@ -15,7 +15,8 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
+
+#include "streamit/minmax.h"
 
 enum {
     IMMEDIATE_RETRIES_MAX = 3, /* retries at a new leader without backoff; hints can form a loop */

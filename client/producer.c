@@ -8,11 +8,11 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 #include <time.h>
 
 #include "huge_pages.h"
 #include "lib/base/poison.h"
+#include "streamit/minmax.h"
 
 /* A batch that is slightly too large is sent, because the server may have a newer limit. A much
  * larger one fails here: it would end the stream, and leave other batches in doubt. */

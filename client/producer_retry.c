@@ -34,7 +34,8 @@
 #include "producer.h"
 
 #include <string.h>
-#include <sys/param.h>
+
+#include "streamit/minmax.h"
 
 /* A batch that was refused because an earlier one failed is retried without backoff, but only
  * IMMEDIATE_RETRIES_MAX times in a row. */

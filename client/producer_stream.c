@@ -14,7 +14,8 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
+
+#include "streamit/minmax.h"
 
 enum {
     MESSAGE_BYTES = 1 << 20,

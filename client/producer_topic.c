@@ -3,7 +3,8 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
+
+#include "streamit/minmax.h"
 
 /* Add partitions until there are `count`. Returns false if memory runs out. */
 static bool topic_grow(struct sti_producer_topic *topic, int32_t count)

@@ -17,7 +17,8 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
+
+#include "streamit/minmax.h"
 
 #define ATTEMPT_MIN_US 500000u
 #define SILENT_US      2000000u

@@ -6,8 +6,9 @@
 #include "internal.h"
 
 #include <errno.h>
-#include <sys/param.h>
 #include <time.h>
+
+#include "streamit/minmax.h"
 
 uint64_t client_now_us(void)
 {

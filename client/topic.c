@@ -20,7 +20,8 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
+
+#include "streamit/minmax.h"
 
 #define MESSAGE_BYTES_DEFAULT (1u << 20)
 

@@ -8,7 +8,8 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
+
+#include "streamit/minmax.h"
 
 /* Write a varint field, unless its value is zero. Returns the number of bytes. */
 static size_t put_number(uint8_t *to, unsigned number, uint64_t value)

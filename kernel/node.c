@@ -12,7 +12,6 @@
 #include <apr_general.h>
 #include <apr_strings.h>
 #include <apr_tables.h>
-#include <sys/param.h>
 
 #include "streamit_commit.h"
 
@@ -24,6 +23,7 @@
 #include "lib/datadir/plugin_marker.h"
 #include "lib/datadir/system_limits.h"
 #include "streamit/auth.h"
+#include "streamit/minmax.h"
 #include "streamit/option_row.h"
 
 /* ---- options of group `node` --------------------------------------------------------------- */

@@ -19,7 +19,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "broker/broker_plugin.h"
 #include "broker/catalog/group_config.h"
@@ -28,6 +27,7 @@
 #include "kernel/plugin/interfaces.h"
 #include "lib/base/units.h"
 #include "lib/limits/pool_sizes.h"
+#include "streamit/minmax.h"
 
 struct doc {
     FILE *out;

@@ -24,10 +24,11 @@
 #include <stdatomic.h>
 #include <stdbool.h>
 #include <sys/eventfd.h>
-#include <sys/param.h>
 #include <sys/prctl.h>
 #include <sys/uio.h>
 #include <sys/wait.h>
+
+#include "streamit/minmax.h"
 
 #pragma GCC diagnostic push
 #pragma GCC diagnostic ignored "-Wstrict-prototypes"

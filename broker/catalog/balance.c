@@ -13,10 +13,9 @@
  * Each step is repeated until it changes nothing. This ends, because it lowers a sum of squared
  * counts in a topic, or else one of the totals.
  */
-#include <sys/param.h>
-
 #include "broker/catalog/placer.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 /* True if two counts become more even when one unit moves from the first to the second. */
 static inline bool improves(const struct placer *placer, const uint32_t from[SCOPES],

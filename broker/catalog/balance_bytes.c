@@ -6,10 +6,9 @@
  *
  * The counts of each topic stay as even as they are, unless nothing else helps.
  */
-#include <sys/param.h>
-
 #include "broker/catalog/placer.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 enum {
     /* Above the mean. The two differ, so that a little growth does not cause new moves. */

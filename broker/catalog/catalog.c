@@ -2,10 +2,10 @@
 #include <stdckdint.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "broker/catalog/internal.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 /* Version 1 was never released. The message is short, because the path of the file precedes it. */
 #define OLD_FORMAT                                                                                 \

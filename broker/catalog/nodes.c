@@ -7,10 +7,10 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "broker/catalog/internal.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 /* ---- nodes from messages -------------------------------------------------------------------- */
 

@@ -6,13 +6,12 @@
  * number of usable nodes. If those copies do not fit, they are planned again by size. A balance
  * then makes only moves that fit.
  */
-#include <sys/param.h>
-
 #include "broker/catalog/placer.h"
 #include "broker/catalog/storage_needs.h"
 #include "lib/base/assert.h"
 #include "lib/base/xalloc.h"
 #include "streamit/auth.h"
+#include "streamit/minmax.h"
 
 static int32_t brokers(const struct catalog_image *image)
 {

@@ -1,9 +1,8 @@
 /* placer.c -- counts the load of the nodes, and chooses the node for a replica. */
-#include <sys/param.h>
-
 #include "broker/catalog/placer.h"
 #include "lib/base/assert.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 /* ---- candidates and their load --------------------------------------------------------------- */
 

@@ -6,12 +6,12 @@
  * fresh one, and no move is planned twice.
  */
 #include <math.h>
-#include <sys/param.h>
 
 #include "broker/catalog/placer.h"
 #include "broker/catalog/storage_needs.h"
 #include "lib/base/siphash.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 /* ---- disks ---------------------------------------------------------------------------------- */
 

@@ -13,11 +13,11 @@
  */
 #include <stdio.h>
 #include <stdlib.h>
-#include <sys/param.h>
 
 #include "broker/catalog/placer.h"
 #include "lib/base/assert.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 /* Cancellations copy nothing, so moving_max does not limit them. */
 enum { CANCELLATIONS_MAX = 64 };

@@ -5,9 +5,9 @@
 #include <stdlib.h>
 #include <string.h>
 #include <strings.h>
-#include <sys/param.h>
 
 #include "lib/base/suggest.h"
+#include "streamit/minmax.h"
 
 enum {
     SEGMENT_MS_MIN = 1000, /* the lowest segment.ms that retention or compaction can force */

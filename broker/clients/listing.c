@@ -8,12 +8,12 @@
  * is not among those on some node.
  */
 #include <math.h>
-#include <sys/param.h>
 
 #include "broker/clients/clients.h"
 #include "broker/cluster/cluster.h"
 #include "broker/limits/limits.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 enum {
     TIMEOUT_MS = 2000,

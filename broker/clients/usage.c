@@ -9,12 +9,12 @@
  * "(others)" of their user and address, which thus names the source of a flood of client IDs.
  */
 #include <math.h>
-#include <sys/param.h>
 
 #include "broker/clients/clients.h"
 #include "lib/base/assert.h"
 #include "lib/base/siphash.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 enum {
     SAMPLES = 3,

@@ -8,10 +8,10 @@
  * awaited again until it has caught up, so a frozen or unreachable node delays changes only once.
  */
 #include <stdlib.h>
-#include <sys/param.h>
 
 #include "broker/cluster/cluster.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 enum { PING_INTERVAL_MIN_US = 1000, PING_INTERVAL_MAX_US = 50000, LATE_PING_INTERVAL_US = 250000 };
 

@@ -25,12 +25,12 @@
  */
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "broker/cluster/cluster.h"
 #include "broker/cluster/repair.h"
 #include "lib/base/xalloc.h"
 #include "streamit/internal/control.pb-c.h"
+#include "streamit/minmax.h"
 
 enum {
     PINGS_PER_SESSION = 8,

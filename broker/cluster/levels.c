@@ -12,9 +12,9 @@
  * it finalizes the highest level that they all support. The last node joins after that. A new
  * standalone node finalizes its level at its first start.
  */
-#include <sys/param.h>
-
 #include "broker/cluster/cluster.h"
+
+#include "streamit/minmax.h"
 
 enum { FINALIZE_MS = 60000 /* how long the start of a standalone node waits for its level */ };
 

@@ -17,12 +17,12 @@
  */
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "broker/catalog/placement.h"
 #include "broker/cluster/cluster.h"
 #include "broker/cluster/move_report.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 enum {
     ENTRIES_MAX = 1000, /* the most entries in one command */

@@ -27,7 +27,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 #include <unistd.h>
 
 #include "broker/cluster/cluster.h"
@@ -37,6 +36,7 @@
 #include "lib/base/xalloc.h"
 #include "streamit/gateway.h"
 #include "streamit/internal/control.pb-c.h"
+#include "streamit/minmax.h"
 #include "streamit/transport.h"
 
 enum {

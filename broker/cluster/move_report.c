@@ -7,10 +7,10 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "lib/base/buffer.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 /* A replica that a move has added. */
 struct copy {

@@ -20,12 +20,12 @@
  * an unknown outcome wastes at most one block. No call waits while the node has no controller.
  */
 #include <stdlib.h>
-#include <sys/param.h>
 
 #include "broker/catalog/catalog.h"
 #include "broker/cluster/cluster.h"
 #include "broker/limits/limits.h"
 #include "broker/partition/producers/producers.h"
+#include "streamit/minmax.h"
 
 enum { BLOCK_FIRST = 1000, BLOCK_MAX = 1 << 30, IDS_PER_MS = 1000 };
 

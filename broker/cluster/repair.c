@@ -17,13 +17,13 @@
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "broker/catalog/replica_timers.h"
 #include "broker/cluster/cluster.h"
 #include "broker/cluster/space.h"
 #include "lib/base/buffer.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 enum {
     CHECK_US = 1000000,

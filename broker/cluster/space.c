@@ -16,12 +16,12 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "broker/cluster/cluster.h"
 #include "broker/limits/limits.h"
 #include "lib/base/buffer.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 enum {
     DETAILS = BROKER_SPACE_REPLICAS + 1,

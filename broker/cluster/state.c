@@ -1,9 +1,8 @@
 /* state.c -- the state of this node that the other files of the folder read and update. */
 #include <stdlib.h>
 
-#include <sys/param.h>
-
 #include "broker/cluster/cluster.h"
+#include "streamit/minmax.h"
 
 uint64_t broker_session_us(const struct broker *broker)
 {

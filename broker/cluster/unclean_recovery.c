@@ -7,10 +7,10 @@
  * The command names the partition epoch, so outdated responses have no effect.
  */
 #include <stdlib.h>
-#include <sys/param.h>
 
 #include "broker/cluster/cluster.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 enum { ENTRIES_MAX = 1000, RETRY_US = 200000, REQUEST_TIMEOUT_MS = 2000 };
 

@@ -15,10 +15,9 @@
  *
  * The periodic task runs as an urgent task, since a hung disk can block every executor thread.
  */
-#include <sys/param.h>
-
 #include "broker/cluster/cluster.h"
 #include "broker/recovery/recovery.h"
+#include "streamit/minmax.h"
 #include "streamit/transport.h"
 
 enum {

@@ -2,10 +2,10 @@
 #include "broker/common/broker.h"
 
 #include <stdlib.h>
-#include <sys/param.h>
 #include <unistd.h>
 
 #include "lib/base/cores.h"
+#include "streamit/minmax.h"
 
 enum { CORES_MIN = 8 }; /* the executor has two threads for each core, and for at least this many */
 

@@ -2,10 +2,10 @@
 #include "broker/common/periodic_task.h"
 
 #include <string.h>
-#include <sys/param.h>
 
 #include "lib/base/assert.h"
 #include "streamit/engine.h"
+#include "streamit/minmax.h"
 
 /* @locks periodic_task->mu held */
 static void arm(struct broker_periodic_task *periodic_task, uint64_t due_us)

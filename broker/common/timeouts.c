@@ -3,9 +3,9 @@
 #include "broker/common/timeouts.h"
 
 #include <string.h>
-#include <sys/param.h>
 
 #include "lib/base/assert.h"
+#include "streamit/minmax.h"
 
 /* Choose the shard of a timeout when it is first started; the choice is permanent. It does not
  * depend on an address, so that a simulation is reproducible with any heap layout. */

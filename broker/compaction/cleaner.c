@@ -22,13 +22,13 @@
  */
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "broker/compaction/compaction.h"
 #include "broker/limits/diskspace.h"
 #include "lib/base/assert.h"
 #include "lib/base/xalloc.h"
 #include "lib/limits/pool_sizes.h"
+#include "streamit/minmax.h"
 
 enum {
     READ_BYTES = 256 << 10,  /* bytes that one task reads */

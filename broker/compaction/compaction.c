@@ -19,9 +19,9 @@
 #include "broker/compaction/compaction.h"
 
 #include <stdlib.h>
-#include <sys/param.h>
 
 #include "broker/catalog/catalog.h"
+#include "streamit/minmax.h"
 
 enum {
     RATIO_ONE = 1000000, /* topic settings store ratios in millionths */

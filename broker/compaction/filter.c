@@ -3,10 +3,10 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "broker/partition/age/age.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 enum { RETRY_MS = 10000 };
 

@@ -3,9 +3,9 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "lib/base/siphash.h"
+#include "streamit/minmax.h"
 
 /* Above this load, the search for a missing key becomes slow. */
 enum { LOAD_MAX_PERMILLE = 800 };

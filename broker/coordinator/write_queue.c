@@ -11,10 +11,10 @@
 #include "broker/coordinator/state_topic.h"
 
 #include <string.h>
-#include <sys/param.h>
 
 #include "broker/compaction/compaction.h"
 #include "lib/limits/client_key.h"
+#include "streamit/minmax.h"
 
 enum {
     SHARED_BYTES = 128 << 10, /* a turn, while several clients write */

@@ -6,10 +6,9 @@
 #ifndef STREAMIT_BROKER_GATEWAY_INTERNAL_H
 #define STREAMIT_BROKER_GATEWAY_INTERNAL_H
 
-#include <sys/param.h>
-
 #include "broker/gateway/forward.h"
 #include "broker/gateway/gateway.h"
+#include "streamit/minmax.h"
 
 enum {
     GATEWAY_CHECK_US = 1000000, /* between two checks of a login and its subscriptions */

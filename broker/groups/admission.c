@@ -18,11 +18,11 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "broker/groups/expiry.h"
 #include "broker/topics/topics.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 enum {
     OFFSET_RECORD_BYTES = 64,

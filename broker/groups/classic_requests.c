@@ -9,7 +9,8 @@
 #include "broker/groups/state/mixed.h"
 
 #include <string.h>
-#include <sys/param.h>
+
+#include "streamit/minmax.h"
 
 enum {
     CLIENT_ID_MAX = 64, /* bytes of the client id with which a member id begins */

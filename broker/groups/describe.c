@@ -12,7 +12,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "broker/cluster/cluster.h"
 #include "broker/groups/commits.h"
@@ -23,6 +22,7 @@
 #include "broker/groups/state/classic.h"
 #include "broker/users/users.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 enum {
     VIEW_GROUPS_MIN = 64,      /* a smaller shard needs no views */

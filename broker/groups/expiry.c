@@ -14,10 +14,10 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "broker/groups/admission.h"
 #include "broker/groups/commits.h"
+#include "streamit/minmax.h"
 
 enum {
     DAY_MS = 86400000,

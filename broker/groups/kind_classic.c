@@ -8,12 +8,12 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "broker/groups/requests.h"
 #include "broker/limits/limits.h"
 #include "broker/partition/waits.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 enum { TOPIC_STEPS = 64 /* the work of finding a topic by name: see group_spend */ };
 

@@ -14,13 +14,13 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "broker/catalog/group_config.h"
 #include "broker/groups/admission.h"
 #include "broker/groups/state/queue.h"
 #include "lib/base/siphash.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 enum {
     WAIT_US = 3000000,       /* the longest wait of a heartbeat */

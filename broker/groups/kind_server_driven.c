@@ -2,10 +2,9 @@
  * assigns. For its classic members, see mixed_groups.c. */
 #include "broker/groups/admission.h"
 
-#include <sys/param.h>
-
 #include "broker/groups/requests.h"
 #include "broker/partition/waits.h"
+#include "streamit/minmax.h"
 
 /* The waiting JOIN or SYNC of a member, or NULL. */
 static struct sti_group_classic *classic_call(const struct group_member *member)

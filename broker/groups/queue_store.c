@@ -12,7 +12,6 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "broker/cluster/cluster.h"
 #include "broker/groups/admission.h"
@@ -21,6 +20,7 @@
 #include "broker/partition/waits.h"
 #include "lib/base/xalloc.h"
 #include "streamit/internal/control.pb-c.h"
+#include "streamit/minmax.h"
 
 enum {
     TIMEOUT_MS = 2500,      /* a call to another node can wait as long again for its turn */

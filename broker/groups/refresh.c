@@ -3,7 +3,8 @@
 #include "broker/groups/commits.h"
 
 #include <string.h>
-#include <sys/param.h>
+
+#include "streamit/minmax.h"
 
 /* The work for a tombstone or member of a deleted topic. */
 enum { PARTITION_STEPS = 256 };

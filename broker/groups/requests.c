@@ -7,7 +7,6 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "broker/groups/commits.h"
 #include "broker/groups/copied_offsets.h"
@@ -16,6 +15,7 @@
 #include "broker/groups/requests.h"
 #include "broker/groups/settings.h"
 #include "broker/partition/producers/producers.h"
+#include "streamit/minmax.h"
 
 enum {
     FINISHING_MS = 100,        /* longest wait of a poll while its member has revoked partitions */

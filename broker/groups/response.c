@@ -8,7 +8,8 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
+
+#include "streamit/minmax.h"
 
 enum { INTERVAL_MS = 1000, INTERVAL_MOVING_MS = 100 /* between the heartbeats of KIP-848 */ };
 

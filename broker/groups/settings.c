@@ -6,7 +6,6 @@
 #include "broker/groups/settings.h"
 
 #include <stdlib.h>
-#include <sys/param.h>
 
 #include "broker/catalog/group_config.h"
 #include "broker/cluster/cluster.h"
@@ -17,6 +16,7 @@
 #include "broker/topics/topics.h"
 #include "broker/users/users.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 /* What a change counts for in broker.inflight_bytes_max. So a limited client has few proposals in
  * flight, and cannot make one step of the state machine long. */

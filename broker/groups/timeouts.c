@@ -10,8 +10,7 @@
 #include "broker/groups/commits.h"
 #include "broker/groups/expiry.h"
 #include "broker/groups/queue_groups.h"
-
-#include <sys/param.h>
+#include "streamit/minmax.h"
 
 enum {
     LATE_US = 500000, /* a timer that is this late indicates a pause of the process */

@@ -20,10 +20,10 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "lib/base/siphash.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 enum {
     WAIT_US = 5000000,   /* the longest wait for a write, and for the end of transactions */

@@ -10,8 +10,7 @@
 #include "broker/groups/admission.h"
 #include "broker/groups/commits.h"
 #include "broker/groups/queue_groups.h"
-
-#include <sys/param.h>
+#include "streamit/minmax.h"
 
 /* ---- writing ------------------------------------------------------------------------------- */
 

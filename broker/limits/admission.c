@@ -10,11 +10,11 @@
  * The check and the charge are two steps, so each thread can exceed a limit by one request.
  */
 #include <stdlib.h>
-#include <sys/param.h>
 
 #include "broker/limits/limits.h"
 #include "lib/base/xalloc.h"
 #include "lib/limits/client_key.h"
+#include "streamit/minmax.h"
 
 void broker_budget_fini(struct broker_budget *budget)
 {

@@ -18,13 +18,13 @@
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "broker/limits/limits.h"
 #include "lib/base/hash.h"
 #include "lib/base/xalloc.h"
 #include "lib/limits/client_key.h"
 #include "lib/limits/resource_pool.h"
+#include "streamit/minmax.h"
 
 enum {
     CHECK_PART = 8,

@@ -7,12 +7,12 @@
 #include "broker/limits/identities.h"
 
 #include <stdlib.h>
-#include <sys/param.h>
 
 #include "lib/base/assert.h"
 #include "lib/base/siphash.h"
 #include "lib/base/xalloc.h"
 #include "streamit/base64.h"
+#include "streamit/minmax.h"
 
 #define TOKEN_PREFIX "~id~"
 /* Kafka clients convert the lifetime to nanoseconds, so a longer one would overflow there. */

@@ -12,12 +12,12 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "lib/base/hash.h"
 #include "lib/base/principal.h"
 #include "lib/base/siphash.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 #include "streamit/option_row.h"
 #include "streamit/status.h"
 

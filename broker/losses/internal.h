@@ -2,12 +2,11 @@
 #ifndef STREAMIT_BROKER_LOSSES_INTERNAL_H
 #define STREAMIT_BROKER_LOSSES_INTERNAL_H
 
-#include <sys/param.h>
-
 #include "broker/catalog/topic_config.h"
 #include "broker/losses/losses.h"
 #include "lib/base/xalloc.h"
 #include "streamit/internal/losses.pb-c.h"
+#include "streamit/minmax.h"
 
 /* The sum of two counts, which are not negative. A mirrored log can have any offsets. */
 static inline int64_t loss_sum(int64_t a, int64_t b)

@@ -7,8 +7,6 @@
 #ifndef STREAMIT_BROKER_PARTITION_PARTITION_H
 #define STREAMIT_BROKER_PARTITION_PARTITION_H
 
-#include <sys/param.h>
-
 #include "broker/catalog/image.h"
 #include "broker/catalog/topic_config.h"
 #include "broker/common/broker.h"
@@ -24,6 +22,7 @@
 #include "lib/limits/fair_queue.h"
 #include "streamit/broker.h"
 #include "streamit/log_files.h"
+#include "streamit/minmax.h"
 #include "streamit/replication.h"
 #include "streamit/storage.h"
 

@@ -15,13 +15,13 @@
 
 #include <stdio.h>
 #include <stdlib.h>
-#include <sys/param.h>
 
 #include "broker/catalog/group_config.h"
 #include "broker/gateway/forward.h"
 #include "broker/requests/requests.h"
 #include "lib/base/cursor.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 #define TOPIC_KEY     "errors.deadletterqueue.topic.name"
 #define HEADER_PREFIX "__dlq.errors."

@@ -6,7 +6,7 @@
  */
 #include "broker/queues/records.h"
 
-#include <sys/param.h>
+#include "streamit/minmax.h"
 
 /* Visit the entries with the offsets from `first` to `last`. */
 #define QUEUE_FOR_RANGE(record, records, first, last)                                              \

@@ -15,12 +15,11 @@
 #ifndef STREAMIT_BROKER_QUEUES_RECORDS_H
 #define STREAMIT_BROKER_QUEUES_RECORDS_H
 
-#include <sys/param.h>
-
 #include "broker/catalog/group_config.h"
 #include "broker/groups/queue_store.h"
 #include "lib/base/buffer.h"
 #include "streamit/broker_queues.h"
+#include "streamit/minmax.h"
 
 enum {
     QUEUE_SUSPECT_BACKOFF_MS = 400, /* the minimum backoff of a suspect that loses its lock */

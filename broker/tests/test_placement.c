@@ -2,10 +2,10 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "broker/catalog/placement.h"
 #include "fixture.h"
+#include "streamit/minmax.h"
 
 enum { NODES = 10, PARTITIONS = 60 };
 

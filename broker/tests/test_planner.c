@@ -9,11 +9,11 @@
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
-#include <sys/param.h>
 
 #include <cmocka.h>
 
 #include "broker/catalog/replica_timers.h"
+#include "streamit/minmax.h"
 
 enum { NODES = 10, DISKS = 2, PARTITIONS = 256, MB = 1000000, DISK_MB = 1000, RESERVED_MB = 50 };
 

@@ -2,12 +2,12 @@
  * release of a plugin's topic. */
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "broker/topics/admin.h"
 #include "broker/topics/claims.h"
 #include "broker/topics/declarations.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 /* What an alteration needs to know of its topic. */
 struct target {

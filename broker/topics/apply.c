@@ -21,7 +21,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "broker/cluster/cluster.h"
 #include "broker/partition/remote/remote.h"
@@ -34,6 +33,7 @@
 #include "lib/base/buffer.h"
 #include "lib/base/xalloc.h"
 #include "lib/limits/client_key.h"
+#include "streamit/minmax.h"
 
 /* ---- local topics --------------------------------------------------------------------------- */
 

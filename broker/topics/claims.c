@@ -18,7 +18,6 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "broker/catalog/placement.h"
 #include "broker/cluster/cluster.h"
@@ -26,6 +25,7 @@
 #include "broker/topics/admin.h"
 #include "lib/base/xalloc.h"
 #include "streamit/gateway.h"
+#include "streamit/minmax.h"
 
 enum { CHECK_US = 5000000, STARTING_US = 100000, KEY_SIZE = 96 };
 

@@ -3,9 +3,9 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 /* The settings that decide what a topic keeps. In those before POLICY, a larger number keeps more,
  * and -1 most. LAG_MAX only follows LAG_MIN, which must not exceed it. */

@@ -13,10 +13,10 @@
  */
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "broker/topics/admin.h"
 #include "lib/base/principal.h"
+#include "streamit/minmax.h"
 
 enum { PARTITIONS_PER_CHANGE = 10 }; /* this many partitions cost as much as one change */
 

@@ -26,11 +26,11 @@
 #include <search.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "broker/topics/admin.h"
 #include "lib/base/buffer.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 enum {
     OPEN_POLL_MS = 10, /* the interval between checks whether all partitions are open */

@@ -9,11 +9,11 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "broker/topics/admin.h"
 #include "broker/topics/validators.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 enum { TEXT_SIZE = TOPIC_CONFIG_VALUE_MAX + 1 };
 

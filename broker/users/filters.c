@@ -5,11 +5,11 @@
  */
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "broker/users/users.h"
 #include "lib/base/principal.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 static bool name_matches(const struct sti_acl_filter *filter, const struct sti_acl *acl)
 {

@@ -19,13 +19,13 @@
  * answer comes later or never, so the pause begins at once, and a right password ends it.
  */
 #include <string.h>
-#include <sys/param.h>
 
 #include "broker/limits/identities.h"
 #include "broker/users/referrals.h"
 #include "broker/users/users.h"
 #include "lib/base/assert.h"
 #include "lib/base/siphash.h"
+#include "streamit/minmax.h"
 
 /* For clients that can send only a name and a password: the password of this user is a token. */
 #define TOKEN_USER "$token"

@@ -5,12 +5,12 @@
  * row of broker.quotas only gets a warning, so that an upgraded node still starts.
  */
 #include <string.h>
-#include <sys/param.h>
 
 #include "broker/limits/identities.h"
 #include "broker/users/users.h"
 #include "lib/base/no_effect.h"
 #include "lib/base/principal.h"
+#include "streamit/minmax.h"
 
 enum { TYPE_LEN = sizeof "User:" - 1 }; /* also of "Cert:" and "Oidc:" */
 

@@ -17,12 +17,12 @@
 #include <math.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "broker/catalog/catalog.h"
 #include "broker/users/users.h"
 #include "lib/base/principal.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 #define OF_CLIENT_ID "\1quota\tclient_id\t"
 #define OF_PRINCIPAL "\1quota\tprincipal\t"

@@ -11,7 +11,6 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "broker/catalog/catalog.h"
 #include "broker/cluster/cluster.h"
@@ -19,6 +18,7 @@
 #include "lib/base/principal.h"
 #include "lib/limits/resource_pool.h"
 #include "streamit/gateway.h"
+#include "streamit/minmax.h"
 #include "streamit/transport.h"
 
 enum { RETRY_US = 1000000 };

@@ -13,12 +13,12 @@
 #include <string.h>
 
 #include <apr_strings.h>
-#include <sys/param.h>
 
 #include "kernel/config/plan.h"
 #include "kernel/plugin/calls.h"
 #include "lib/base/secret.h"
 #include "streamit/http.h"
+#include "streamit/minmax.h"
 
 enum { RETIRE_MS_MAX = 10000 }; /* the main thread must also feed the watchdog of systemd */
 

@@ -6,7 +6,6 @@
 #include <pthread.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -19,6 +18,7 @@
 #include "kernel/services/sockets.h"
 #include "lib/base/shutdown.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 #include "streamit/storage.h"
 
 enum {

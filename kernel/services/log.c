@@ -17,7 +17,6 @@
 #include <unistd.h>
 
 #include <jansson.h>
-#include <sys/param.h>
 
 #include "kernel/services/executor.h"
 #include "lib/base/assert.h"
@@ -28,6 +27,7 @@
 #include "lib/base/xalloc.h"
 #include "lib/limits/client_key.h"
 #include "streamit/auth.h"
+#include "streamit/minmax.h"
 #include "streamit/text.h"
 
 enum {

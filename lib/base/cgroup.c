@@ -6,7 +6,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
+
+#include "streamit/minmax.h"
 
 /* The CPU quota in version 1. It is -1 if there is none, and its period is in another file. */
 static const char v1_quota[] = "cpu.cfs_quota_us";

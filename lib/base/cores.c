@@ -4,11 +4,11 @@
 #include <pthread.h>
 #include <sched.h>
 #include <stdlib.h>
-#include <sys/param.h>
 #include <sys/resource.h>
 #include <unistd.h>
 
 #include "lib/base/cgroup.h"
+#include "streamit/minmax.h"
 
 enum { OPEN_FILES_PER_THREAD = 256 };
 

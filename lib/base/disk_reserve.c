@@ -9,13 +9,13 @@
 #include <fcntl.h>
 #include <stdlib.h>
 #include <sys/file.h>
-#include <sys/param.h>
 #include <sys/random.h>
 #include <sys/stat.h>
 #include <sys/statvfs.h>
 #include <unistd.h>
 
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 #define PROBE_FILE DISK_RESERVE_FILE ".tmp"
 

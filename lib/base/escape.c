@@ -4,8 +4,8 @@
 #include <stdbool.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
+#include "streamit/minmax.h"
 #include "streamit/text.h"
 
 static bool is_unsafe(uint32_t point)

@@ -5,11 +5,11 @@
 #include <netdb.h>
 #include <stdio.h>
 #include <string.h>
-#include <sys/param.h>
 #include <unistd.h>
 
 #include "lib/base/address.h"
 #include "lib/base/localhost.h"
+#include "streamit/minmax.h"
 
 enum { BACKLOG = 1024 };
 

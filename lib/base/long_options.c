@@ -4,9 +4,9 @@
 #include <stdbool.h>
 #include <stdio.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "lib/base/suggest.h"
+#include "streamit/minmax.h"
 
 const struct option *long_options_find(const struct option *options, const char *word)
 {

@@ -8,9 +8,10 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/ioctl.h>
-#include <sys/param.h>
 #include <sys/stat.h>
 #include <unistd.h>
+
+#include "streamit/minmax.h"
 
 enum { WINDOW_BYTES = REWRITE_ALIGN, SECTOR_BYTES = 512 };
 

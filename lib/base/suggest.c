@@ -4,7 +4,8 @@
 #include <stdbool.h>
 #include <stdint.h>
 #include <string.h>
-#include <sys/param.h>
+
+#include "streamit/minmax.h"
 
 /* Edit distance of two short words, a swap of neighbours counting as one; large when not short. */
 static size_t distance(const char *a, const char *b)

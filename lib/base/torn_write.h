@@ -11,9 +11,9 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "streamit/log_files.h"
+#include "streamit/minmax.h"
 
 /* True if the bytes from `pos` to `end` are a valid batch except for its length. A client can give
  * a part of its batch the CRC of the whole, but not all of its records. Also true if that is not

@@ -9,12 +9,12 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 #include <sys/resource.h>
 #include <sys/vfs.h>
 #include <unistd.h>
 
 #include "lib/base/cgroup.h"
+#include "streamit/minmax.h"
 #include "streamit/plugin.h"
 
 #define MIB (1024u * 1024u)

@@ -1,10 +1,10 @@
 /* http2.c -- creates, starts and stops an endpoint. lib/net does most of the work. */
 #include <stdlib.h>
-#include <sys/param.h>
 #include <unistd.h>
 
 #include "http2_internal.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 int h2_new(const struct sti_host *host, const struct h2_conf *conf, const struct h2_events *events,
            void *ctx, struct h2 **out, struct sti_err *err)

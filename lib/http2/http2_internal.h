@@ -7,12 +7,12 @@
 #define STREAMIT_LIB_HTTP2_HTTP2_INTERNAL_H
 
 #include <nghttp2/nghttp2.h>
-#include <sys/param.h>
 
 #include "http2.h"
 #include "lib/base/encoding.h"
 #include "lib/net/buffer_pool.h"
 #include "lib/net/output.h"
+#include "streamit/minmax.h"
 
 enum {
     FRAME_HEADER = 9, /* bytes */

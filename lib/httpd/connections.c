@@ -8,10 +8,10 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "lib/base/xalloc.h"
 #include "lib/limits/descriptors.h"
+#include "streamit/minmax.h"
 
 enum {
     FEW_PART = 8,     /* up to this fraction of the connections, all holders are equal */

@@ -6,12 +6,12 @@
 #include <netinet/tcp.h>
 #include <string.h>
 #include <strings.h>
-#include <sys/param.h>
 #include <unistd.h>
 
 #include "acceptor.h"
 #include "lib/base/address.h"
 #include "lib/base/listen.h"
+#include "streamit/minmax.h"
 
 enum {
     MEMORY_PER_CONNECTION = 32 * 1024, /* request line, headers and the head of the response */

@@ -1,8 +1,9 @@
 /* descriptors.c -- the shares of the limit on open files. */
 #include "lib/limits/descriptors.h"
 
-#include <sys/param.h>
 #include <sys/resource.h>
+
+#include "streamit/minmax.h"
 
 enum { SEGMENTS_PART = 16, MARGIN_PART = 8 };
 

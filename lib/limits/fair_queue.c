@@ -1,11 +1,10 @@
 /* fair_queue.c -- a list of waiting clients, each represented by its first task. */
 #include "lib/limits/fair_queue.h"
 
-#include <sys/param.h>
-
 #include "lib/base/assert.h"
 #include "lib/base/cores.h"
 #include "lib/limits/pool_sizes.h"
+#include "streamit/minmax.h"
 
 void fair_queue_init(struct fair_queue *queue, const struct sti_host *host, uint32_t max,
                      uint32_t per_client_max)

@@ -1,9 +1,8 @@
 /* pool_sizes.c -- the table of the memory pools. */
 #include "lib/limits/pool_sizes.h"
 
-#include <sys/param.h>
-
 #include "streamit/metrics.h"
+#include "streamit/minmax.h"
 #include "streamit/record_batch.h"
 #include "streamit/transport.h"
 

@@ -5,10 +5,10 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "lib/base/hash.h"
 #include "lib/limits/client_key.h"
+#include "streamit/minmax.h"
 
 static bool has_reserve(const struct pool_limits *limits)
 {

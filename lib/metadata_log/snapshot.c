@@ -13,7 +13,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 #include <sys/stat.h>
 #include <sys/statvfs.h>
 #include <unistd.h>
@@ -23,6 +22,7 @@
 #include "lib/base/xalloc.h"
 #include "streamit/engine.h"
 #include "streamit/fault.h"
+#include "streamit/minmax.h"
 
 enum { BUFFER_LEN = 64 * 1024, NEARLY_FULL_BYTES = 16 << 20, JOIN_BYTES = 768 << 10 };
 

@@ -38,7 +38,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/epoll.h>
-#include <sys/param.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
@@ -46,6 +45,7 @@
 #include "lib/base/xalloc.h"
 #include "listener.h"
 #include "net_internal.h"
+#include "streamit/minmax.h"
 
 enum {
     ACCEPTS_PER_PASS = 64,

@@ -14,12 +14,12 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/epoll.h>
-#include <sys/param.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
 #include "lib/base/xalloc.h"
 #include "net_internal.h"
+#include "streamit/minmax.h"
 
 enum { REFUSED_BYTES_MAX = 8192, REFUSED_US = 2000000 };
 

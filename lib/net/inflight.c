@@ -16,12 +16,12 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 #include <unistd.h>
 
 #include "lib/base/xalloc.h"
 #include "lib/limits/client_key.h"
 #include "streamit/broker.h"
+#include "streamit/minmax.h"
 
 enum {
     TINY_PART = 1024,

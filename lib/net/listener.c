@@ -2,11 +2,11 @@
 #include "listener.h"
 
 #include <stdio.h>
-#include <sys/param.h>
 
 #include "lib/base/localhost.h"
 #include "net.h"
 #include "streamit/broker.h"
+#include "streamit/minmax.h"
 
 enum {
     CLIENT_BYTES_MIN = 4 << 20, /* room for the start of a few long messages */

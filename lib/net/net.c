@@ -6,7 +6,6 @@
 #include <string.h>
 #include <sys/epoll.h>
 #include <sys/eventfd.h>
-#include <sys/param.h>
 #include <sys/socket.h>
 #include <time.h>
 #include <unistd.h>
@@ -16,6 +15,7 @@
 #include "lib/base/xalloc.h"
 #include "net_internal.h"
 #include "resolver.h"
+#include "streamit/minmax.h"
 
 enum {
     START_UNDO_MS = 1000,

@@ -7,7 +7,6 @@
 
 #include <netinet/in.h>
 #include <pthread.h>
-#include <sys/param.h>
 
 #include "buffer_pool.h"
 #include "lib/base/listen.h"
@@ -15,6 +14,7 @@
 #include "lib/tls/tls.h"
 #include "net.h"
 #include "output.h"
+#include "streamit/minmax.h"
 
 enum { POOL_CLASSES = 64, NETWORK_QUEUES = 64, ADDRESS_BUCKETS = 256 };
 

@@ -10,10 +10,10 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "core.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 enum { PIECES_INLINE = 16, BUCKETS_MIN = 16, BUCKETS_MAX = 4096 };
 

@@ -4,12 +4,12 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 #include <sys/resource.h>
 #include <time.h>
 
 #include "lib/base/timespec.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 enum { WAIT_SLICE_MS = 20, GRACEFUL_CLOSE_MS = 3000 };
 

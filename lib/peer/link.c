@@ -1,9 +1,9 @@
 /* link.c -- the life of a link, its handshake, and incoming calls with their responses. */
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "core.h"
+#include "streamit/minmax.h"
 
 /* An incoming call, from its arrival until its response. */
 struct incoming {

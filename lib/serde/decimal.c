@@ -3,7 +3,8 @@
 
 #include <stdio.h>
 #include <string.h>
-#include <sys/param.h>
+
+#include "streamit/minmax.h"
 
 enum {
     DIGITS_MAX = 1233, /* of an integer of DECIMAL_BYTES_MAX bytes */

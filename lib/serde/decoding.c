@@ -5,9 +5,9 @@
 #include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "number.h"
+#include "streamit/minmax.h"
 
 enum {
     INPUT_BYTES_MAX = 8 << 20,

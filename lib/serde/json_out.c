@@ -1,10 +1,9 @@
 /* json_out.c -- writes the strings and integers of JSON. */
 #include "json_out.h"
 
-#include <sys/param.h>
-
 #include "number.h"
 #include "streamit/base64.h"
+#include "streamit/minmax.h"
 #include "streamit/text.h"
 
 enum { ESCAPE_LEN_MAX = 6 }; /* of \u001F */

@@ -14,10 +14,10 @@
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 #include <sys/socket.h>
 
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 #include "tls_internal.h"
 
 enum {

@@ -4,11 +4,10 @@
  * Kafka's API stores it with a warning instead, because Kafka stores it too and also ignores it.
  * A rule that only waits for a user, a provider or an option is stored with a warning.
  */
-#include <sys/param.h>
-
 #include "auth_acl.h"
 #include "lib/base/no_effect.h"
 #include "lib/base/principal.h"
+#include "streamit/minmax.h"
 
 static struct no_effect mistake(const char *reason)
 {

@@ -1,8 +1,7 @@
 /* manage.c -- turns a command on users or rules into the entries to add and to remove. */
-#include <sys/param.h>
-
 #include "auth_acl.h"
 #include "lib/base/principal.h"
+#include "streamit/minmax.h"
 
 /* The iterations that Kafka accepts in a verifier. They also bound the cost of a login. */
 enum { ITERATIONS_MIN = 4096, ITERATIONS_MAX = 16384 };

@@ -6,11 +6,10 @@
  * Kafka clients give up after a refusal. So whatever may pass by itself is STI_E_UNAVAILABLE: a key
  * that the next fetch may bring, an address over its time, and an expiry within the clock skew.
  */
-#include <sys/param.h>
-
 #include "auth_oidc.h"
 #include "lib/base/siphash.h"
 #include "lib/limits/trusted_addresses.h"
+#include "streamit/minmax.h"
 
 enum {
     CHARGE_FACTOR = 10,  /* an address gets a tenth of one thread, */

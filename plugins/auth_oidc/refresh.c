@@ -10,11 +10,11 @@
 #include <limits.h>
 #include <stdlib.h>
 #include <strings.h>
-#include <sys/param.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
 #include "auth_oidc.h"
+#include "streamit/minmax.h"
 #include "streamit/text.h"
 
 #define STORED_FILE    "keys.json"

@@ -5,9 +5,9 @@
  * token cannot bring its own key.
  */
 #include <openssl/err.h>
-#include <sys/param.h>
 
 #include "auth_oidc.h"
+#include "streamit/minmax.h"
 
 enum { HEADER, CLAIMS, SIGNATURE, PARTS };
 enum {

@@ -7,7 +7,8 @@
 #include "assign.h"
 
 #include <stdlib.h>
-#include <sys/param.h>
+
+#include "streamit/minmax.h"
 
 static int compare(const void *a, const void *b, void *input)
 {

@@ -21,7 +21,8 @@
 
 #include <stdbool.h>
 #include <stdlib.h>
-#include <sys/param.h>
+
+#include "streamit/minmax.h"
 
 #define NOBODY  STI_ASSIGNMENT_NOBODY
 #define SETTLED UINT32_MAX

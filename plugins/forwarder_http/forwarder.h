@@ -16,10 +16,10 @@
 
 #include <pthread.h>
 #include <stdatomic.h>
-#include <sys/param.h>
 #include <sys/queue.h>
 
 #include "parcel.h"
+#include "streamit/minmax.h"
 #include "streamit/serde.h"
 #include "streamit/sink.h"
 

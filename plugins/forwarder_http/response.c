@@ -4,9 +4,9 @@
 #include <curl/curl.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "streamit/json.h"
+#include "streamit/minmax.h"
 
 enum hook_verdict hook_verdict_of(long status)
 {

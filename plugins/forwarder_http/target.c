@@ -6,10 +6,10 @@
 #include <openssl/err.h>
 #include <openssl/pem.h>
 #include <strings.h>
-#include <sys/param.h>
 
 #include "streamit/alloc.h"
 #include "streamit/base64.h"
+#include "streamit/minmax.h"
 #include "streamit/text.h"
 
 #define KEY_PREFIX "whsec_"

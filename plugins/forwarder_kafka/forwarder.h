@@ -19,12 +19,12 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 #include <sys/queue.h>
 
 #include "origins.h"
 #include "schemas.h"
 #include "streamit/alloc.h"
+#include "streamit/minmax.h"
 #include "streamit/sink.h"
 #include "window.h"
 

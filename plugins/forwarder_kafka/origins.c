@@ -6,9 +6,9 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "streamit/alloc.h"
+#include "streamit/minmax.h"
 
 enum { KEY_SIZE = FWD_TOPIC_MAX + 16, RETRY_S = 10 };
 

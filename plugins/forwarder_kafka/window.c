@@ -1,7 +1,7 @@
 /* window.c -- fits what is in flight to the link. See window.h. */
 #include "window.h"
 
-#include <sys/param.h>
+#include "streamit/minmax.h"
 
 enum {
     QUICK_US = 1000000,

@@ -14,9 +14,9 @@
  * same width. So 1,000 partitions with 40 bits of offset and 7 of epoch need less than 8 KB, which
  * proxies accept in a header. The checksum finds accidents only: a cursor gives no rights.
  */
-#include <sys/param.h>
-
 #include "reads.h"
+
+#include "streamit/minmax.h"
 
 enum { VERSION = 1, DIGIT_BITS = 6, COUNT_BITS = 12, WIDTH_BITS = 6, CHECK_BITS = 30 };
 enum column { OFFSETS, EPOCHS };

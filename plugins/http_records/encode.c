@@ -8,9 +8,8 @@
  * for other threads to register a schema and to encode. If the registry cannot tell, the request
  * fails, because one record of plain JSON stops the consumers of an Avro topic.
  */
-#include <sys/param.h>
-
 #include "post.h"
+#include "streamit/minmax.h"
 #include "streamit/schemas.h"
 
 enum { PAUSE_MS_MAX = 50, FIND_US_MAX = 30 * 1000 * 1000 };

@@ -2,10 +2,10 @@
  * body, and is charged to its client while it grows. */
 #define ZLIB_CONST
 #include <strings.h>
-#include <sys/param.h>
 #include <zlib.h>
 
 #include "post.h"
+#include "streamit/minmax.h"
 
 enum {
     GZIP_WINDOW_BITS = 15 + 16, /* zlib then expects the header and trailer of gzip */

@@ -1,7 +1,7 @@
 /* query.c -- reads the parameters and headers of a GET for records. */
-#include <sys/param.h>
-
 #include "reads.h"
+
+#include "streamit/minmax.h"
 
 enum { LIMIT_DEFAULT = 1000 };
 

@@ -16,10 +16,10 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "internal.h"
 #include "lib/base/localhost.h"
+#include "streamit/minmax.h"
 
 enum {
     JOIN_RETRY_US = 500000,

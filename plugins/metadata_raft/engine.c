@@ -4,13 +4,13 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 #include <time.h>
 #include <unistd.h>
 
 #include "internal.h"
 #include "lib/base/period.h"
 #include "lib/metadata_log/file.h"
+#include "streamit/minmax.h"
 
 enum { CLOSE_MS = 10000, INFLIGHT_MAX = 1024 };
 

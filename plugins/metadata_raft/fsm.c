@@ -6,10 +6,10 @@
  */
 #include <inttypes.h>
 #include <stdlib.h>
-#include <sys/param.h>
 #include <unistd.h>
 
 #include "internal.h"
+#include "streamit/minmax.h"
 
 enum {
     SNAPSHOT_VERSION = 1,

@@ -5,10 +5,10 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 #include <unistd.h>
 
 #include "lib/metadata_log/file.h"
+#include "streamit/minmax.h"
 
 enum { BATCH_BYTES = 256 * 1024, RETRY_US = 200000, CAPACITY_KB = UINT16_MAX, HELD_MS = 1000 };
 

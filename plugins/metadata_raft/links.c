@@ -25,9 +25,9 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "internal.h"
+#include "streamit/minmax.h"
 
 enum {
     PART_FIRST = 1,

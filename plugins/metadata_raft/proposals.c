@@ -18,9 +18,9 @@
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "internal.h"
+#include "streamit/minmax.h"
 
 enum {
     ENTRY_VERSION = 1,

@@ -5,13 +5,13 @@
 #include <raft.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 #include <unistd.h>
 
 #include "lib/base/encoding.h"
 #include "lib/metadata_log/file.h"
 #include "lib/metadata_log/folder.h"
 #include "streamit/fault.h"
+#include "streamit/minmax.h"
 
 enum record_kind { RECORD_MEMBER = 1, RECORD_VOTE = 2, RECORD_ENTRY = 3, RECORD_RESET = 4 };
 

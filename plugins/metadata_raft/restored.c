@@ -23,9 +23,9 @@
  */
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "internal.h"
+#include "streamit/minmax.h"
 
 enum { WARN_INTERVAL_US = 10000000, WRITE_RETRY_US = 1000000 };
 

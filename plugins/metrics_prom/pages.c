@@ -4,11 +4,11 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "console/console.h"
 #include "exposition.h"
 #include "streamit/metrics.h"
+#include "streamit/minmax.h"
 
 static const char type_text[] = "text/plain; charset=utf-8";
 static const char type_json[] = "application/json";

@@ -2,10 +2,10 @@
 #include "renderer.h"
 
 #include <stdlib.h>
-#include <sys/param.h>
 #include <time.h>
 
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 enum {
     PAUSE_FACTOR = 3, /* the pause is this multiple of the CPU time of the page */

@@ -3,7 +3,6 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "console_http.h"
 #include "lib/base/buffer.h"
@@ -12,6 +11,7 @@
 #include "lib/httpd/web_pages.h"
 #include "pages.h"
 #include "renderer.h"
+#include "streamit/minmax.h"
 
 enum { SMALL_BODY_BYTES = 64 * 1024 }; /* the limit on connections bounds these bodies */
 enum { LOGIN_BYTES_MAX = 16384 };      /* as for a password in a header */

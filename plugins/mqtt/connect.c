@@ -7,9 +7,9 @@
  * connection of another. Between nodes, only stored sessions do that: see resume.c.
  */
 #include <assert.h>
-#include <sys/param.h>
 
 #include "session.h"
+#include "streamit/minmax.h"
 
 enum connect_flags {
     RESERVED = 0x01,

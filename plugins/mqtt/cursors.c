@@ -1,7 +1,7 @@
 /* cursors.c -- how far a subscriber has got in a partition, and which records it gets. */
-#include <sys/param.h>
-
 #include "hub.h"
+
+#include "streamit/minmax.h"
 
 enum {
     SHORT_NAME_BYTES = 512,

@@ -5,7 +5,7 @@
  */
 #include "hub.h"
 
-#include <sys/param.h>
+#include "streamit/minmax.h"
 
 enum { OUTBOX_PART = 2, OUTBOXES_BYTES_MIN = 1 << 20, OUTBOXES_BYTES_MAX = 64 << 20 };
 

@@ -3,9 +3,9 @@
  * A pass never waits. A rider whose outbox is full leaves it, and a pass without riders ends. A pass
  * that reads much for nobody delays the next one, so devices that return together share that.
  */
-#include <sys/param.h>
-
 #include "hub.h"
+
+#include "streamit/minmax.h"
 
 enum {
     PASSES_MAX = 4,           /* of one partition */

@@ -5,9 +5,9 @@
  * then a long session keeps some hours, in which its device can return.
  */
 #include <inttypes.h>
-#include <sys/param.h>
 
 #include "hub.h"
+#include "streamit/minmax.h"
 
 enum {
     OVERHEAD_BYTES = 48,       /* of a session, in the allocator and the index */

@@ -3,9 +3,9 @@
  * Writes go in rounds. A round takes all that wait, so sessions share batches and syncs of the disk.
  * If any of its records fails, all are written again, with the values that they have by then.
  */
-#include <sys/param.h>
-
 #include "hub.h"
+
+#include "streamit/minmax.h"
 
 enum {
     AWAY_S = 10,           /* longer than a failover, and than two slow syncs */

@@ -1,7 +1,6 @@
 /* plugin.c -- mqtt: the options and the life of the protocol. README.md shows the parts. */
-#include <sys/param.h>
-
 #include "session.h"
+#include "streamit/minmax.h"
 #include "streamit/option_row.h"
 
 enum { DRAIN_MS_MAX = 2000, SUBSCRIPTIONS_PART = 8, SESSIONS_PART = 16 };

@@ -7,9 +7,9 @@
  * Those that are no longer caught up are written before it.
  */
 #include <inttypes.h>
-#include <sys/param.h>
 
 #include "hub.h"
+#include "streamit/minmax.h"
 
 enum {
     SAVE_BYTES_PER_S = 2048, /* a larger session waits longer for a write of its places */

@@ -22,12 +22,12 @@
 #include "store.h"
 
 #include <pthread.h>
-#include <sys/param.h>
 #include <time.h>
 
 #include "headers.h"
 #include "index.h"
 #include "names.h"
+#include "streamit/minmax.h"
 
 #define TOPIC_HEADER "mqtt-topic"
 #define COMPACTED    "cleanup.policy=compact"

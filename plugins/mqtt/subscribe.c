@@ -6,9 +6,9 @@
  * it, so a retained message that was acknowledged is in the store or among the records, or in both.
  * Input waits during both of them, but not for the write.
  */
-#include <sys/param.h>
-
 #include "session.h"
+
+#include "streamit/minmax.h"
 
 enum {
     FILTER_LEN_SUM_MAX = 512 << 10, /* of a connection, so that its session fits a record */

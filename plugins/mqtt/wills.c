@@ -7,9 +7,9 @@
  * A node may have missed that a device has returned elsewhere. So in a cluster, each will of a
  * stored session comes here, also without a delay, and waits until the node has read the ledger.
  */
-#include <sys/param.h>
-
 #include "session.h"
+
+#include "streamit/minmax.h"
 
 enum { LEDGER_WAIT_S = 60, LEDGER_POLL_US = 20000 };
 

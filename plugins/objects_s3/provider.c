@@ -14,10 +14,10 @@
 #include <jansson.h>
 #include <stdlib.h>
 #include <strings.h>
-#include <sys/param.h>
 #include <time.h>
 
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 #define ROLES_PATH "/latest/meta-data/iam/security-credentials/"
 #define ROLE_CHARS "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789+=,.@_-"

@@ -12,9 +12,9 @@
 
 #include <stdatomic.h>
 #include <stdlib.h>
-#include <sys/param.h>
 
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 enum { REREAD_US = 60000000, IDLE_MS = 3600000 };
 enum { RENEWAL_MS_MIN = 1000, RENEWAL_MS_MAX = 900000, BACKOFF_MS_MAX = 60000 };

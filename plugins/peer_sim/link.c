@@ -6,11 +6,11 @@
  */
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "lib/base/xalloc.h"
 #include "sim.h"
 #include "streamit/engine.h"
+#include "streamit/minmax.h"
 
 enum { PIECES_MAX = 3, PART_US = 100000 /* time between two parts of a slow message */ };
 

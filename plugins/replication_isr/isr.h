@@ -11,13 +11,13 @@
 
 #include <pthread.h>
 #include <stdatomic.h>
-#include <sys/param.h>
 
 #include "lib/base/buffer.h"
 #include "lib/base/cursor.h"
 #include "lib/base/hash_table.h"
 #include "lib/base/list.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 #include "streamit/peer.h"
 #include "streamit/replication.h"
 #include "wire.h"

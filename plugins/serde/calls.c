@@ -9,12 +9,12 @@
  * bytes. Other clients have their turns in between.
  */
 #include <stdlib.h>
-#include <sys/param.h>
 
 #include "lib/base/xalloc.h"
 #include "lib/limits/resource_pool.h"
 #include "service.h"
 #include "streamit/broker.h"
+#include "streamit/minmax.h"
 
 enum {
     INPUT_BYTES = 4 << 20, /* of a turn; one batch or value may be larger */

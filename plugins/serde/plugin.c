@@ -1,11 +1,11 @@
 /* plugin.c -- the options and the lifecycle of the plugin, and the end of an idle worker. */
 #include <stdlib.h>
-#include <sys/param.h>
 #include <time.h>
 
 #include "lib/base/xalloc.h"
 #include "lib/limits/pool_sizes.h"
 #include "service.h"
+#include "streamit/minmax.h"
 #include "streamit/option_row.h"
 
 enum { MEMORY_MIN = 96 << 20, MEMORY_DEFAULT_MAX = 1 << 30 };

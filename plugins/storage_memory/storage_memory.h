@@ -10,10 +10,10 @@
 #include <stdatomic.h>
 #include <stdbool.h>
 #include <stdint.h>
-#include <sys/param.h>
 
 #include "lib/base/assert.h"
 #include "streamit/engine.h"
+#include "streamit/minmax.h"
 #include "streamit/plugin.h"
 #include "streamit/storage.h"
 

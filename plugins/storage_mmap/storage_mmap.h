@@ -31,7 +31,6 @@
 #include <stdatomic.h>
 #include <stdbool.h>
 #include <stdint.h>
-#include <sys/param.h>
 #include <sys/uio.h>
 
 #include "lib/base/assert.h"
@@ -43,6 +42,7 @@
 #include "streamit/engine.h"
 #include "streamit/fault.h"
 #include "streamit/log_files.h"
+#include "streamit/minmax.h"
 #include "streamit/plugin.h"
 #include "streamit/storage.h"
 

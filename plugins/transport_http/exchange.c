@@ -19,11 +19,11 @@
 #include <ctype.h>
 #include <strings.h>
 #include <sys/epoll.h>
-#include <sys/param.h>
 
 #include "lib/base/xalloc.h"
 #include "lib/httpd/login.h"
 #include "listener.h"
+#include "streamit/minmax.h"
 
 enum {
     PROGRESS_BYTES = 4096, /* this much of a body starts the timeout again */

@@ -1,12 +1,11 @@
 /* plugin.c -- transport_http: the options, metrics and life of a listener for an HTTP handler. */
-#include <sys/param.h>
-
 #include "lib/base/address.h"
 #include "lib/base/xalloc.h"
 #include "lib/net/net.h"
 #include "lib/net/port.h"
 #include "lib/tls/options.h"
 #include "listener.h"
+#include "streamit/minmax.h"
 #include "streamit/transport.h"
 
 enum {

@@ -7,12 +7,11 @@
  * The gateway reports each result when it has it, so a stuck partition delays only the requests that
  * write to it. A handler gets the results of one request in order: a result waits for earlier ones.
  */
-#include <sys/param.h>
-
 #include "lib/base/message_copy.h"
 #include "lib/base/siphash.h"
 #include "lib/base/xalloc.h"
 #include "listener.h"
+#include "streamit/minmax.h"
 
 enum { IDLE_PUBLISHERS_MAX = 16 }; /* a session with more closes each one that has no records */
 

@@ -2,10 +2,10 @@
  * callbacks from `request` to `closed`.
  */
 #include <stdarg.h>
-#include <sys/param.h>
 
 #include "lib/base/xalloc.h"
 #include "listener.h"
+#include "streamit/minmax.h"
 
 enum {
     HEADER_BYTES_MAX = 4096,     /* they share the memory of the connection with the request's */

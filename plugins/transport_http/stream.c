@@ -14,9 +14,9 @@
 #include <netinet/tcp.h>
 #include <stdio.h>
 #include <sys/epoll.h>
-#include <sys/param.h>
 
 #include "listener.h"
+#include "streamit/minmax.h"
 
 enum {
     TLS_RECORD_BYTES = 16 << 10,

@@ -4,10 +4,10 @@
 #include <limits.h>
 #include <sys/epoll.h>
 #include <sys/eventfd.h>
-#include <sys/param.h>
 #include <unistd.h>
 
 #include "listener.h"
+#include "streamit/minmax.h"
 
 enum {
     EVENTS_MAX = 64,

@@ -12,12 +12,12 @@
 #include <arpa/inet.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 #include <sys/socket.h>
 
 #include "lib/base/encoding.h"
 #include "lib/base/xalloc.h"
 #include "lib/net/oversized.h"
+#include "streamit/minmax.h"
 
 enum {
     READS_PER_PASS = 4,

@@ -7,12 +7,12 @@
  * request may then be freed before end_step returns.
  */
 #include <stdlib.h>
-#include <sys/param.h>
 
 #include "connection.h"
 #include "lib/base/encoding.h"
 #include "lib/base/xalloc.h"
 #include "lib/limits/client_key.h"
+#include "streamit/minmax.h"
 #include "streamit/text.h"
 
 enum {

@@ -5,11 +5,11 @@
  * records of one message.
  */
 #include <stdlib.h>
-#include <sys/param.h>
 
 #include "lib/base/message_copy.h"
 #include "lib/base/xalloc.h"
 #include "lib/net/inflight.h"
+#include "streamit/minmax.h"
 #include "tcp.h"
 
 enum {

@@ -14,9 +14,9 @@
  * connection lingers: it keeps its state and its client of the gateway until the results are there.
  */
 #include <stdlib.h>
-#include <sys/param.h>
 #include <sys/socket.h>
 
+#include "streamit/minmax.h"
 #include "tcp.h"
 
 enum {

@@ -6,11 +6,11 @@
  * lookup.
  */
 #include <stdlib.h>
-#include <sys/param.h>
 
 #include "lib/base/xalloc.h"
 #include "lib/limits/client_key.h"
 #include "schema_id.h"
+#include "streamit/minmax.h"
 
 enum { US_PER_S = 1000000 };
 

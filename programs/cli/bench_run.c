@@ -12,11 +12,11 @@
 #include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 #include <sys/resource.h>
 
 #include "bench.h"
 #include "load_generator.h"
+#include "streamit/minmax.h"
 
 enum { LEAD_US = 20000, POLL_MS = 20, CLOCK_EVERY = 16 };
 

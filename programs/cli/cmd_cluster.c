@@ -1,13 +1,13 @@
 /* cmd_cluster.c -- the state of the cluster and its nodes, and their maintenance. */
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "call.h"
 #include "commands.h"
 #include "lib/base/units.h"
 #include "moves.h"
 #include "parallel.h"
+#include "streamit/minmax.h"
 
 enum {
     REPLICAS_MAX = 32,

@@ -11,12 +11,12 @@
  */
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 #include <sys/random.h>
 
 #include "decoder.h"
 #include "lib/base/buffer.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 enum {
     OPT_TO_TOPIC = CLI_OPT_OWN,

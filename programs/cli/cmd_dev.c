@@ -2,13 +2,13 @@
 #include <fcntl.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 #include <unistd.h>
 
 #include "dev.h"
 #include "lib/base/secret.h"
 #include "lib/base/units.h"
 #include "lines.h"
+#include "streamit/minmax.h"
 
 enum {
     OPT_NODES = CLI_OPT_OWN,

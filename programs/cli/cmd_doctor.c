@@ -15,7 +15,6 @@
 #include <stdarg.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 #include <unistd.h>
 
 #include "advice.h"
@@ -29,6 +28,7 @@
 #include "losses.h"
 #include "parallel.h"
 #include "streamit/auth.h"
+#include "streamit/minmax.h"
 #include "streamit/queues.h"
 
 enum {

@@ -1,13 +1,13 @@
 /* cmd_groups.c -- describes, alters and resets a group. */
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "cli.h"
 #include "group_shift.h"
 #include "lib/base/xalloc.h"
 #include "preview.h"
 #include "streamit/lag.h"
+#include "streamit/minmax.h"
 #include "streamit/queues.h"
 
 enum {

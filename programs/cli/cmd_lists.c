@@ -7,11 +7,11 @@
 #include <fnmatch.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "cli.h"
 #include "lib/base/xalloc.h"
 #include "parallel.h"
+#include "streamit/minmax.h"
 
 enum { OPT_QUIET = CLI_OPT_OWN, OPT_SORT };
 enum { FIGURES_WAIT_MS = 5000, COLUMNS_MAX = 8 };

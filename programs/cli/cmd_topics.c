@@ -2,7 +2,6 @@
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "ask.h"
 #include "cli.h"
@@ -10,6 +9,7 @@
 #include "lib/base/units.h"
 #include "preview.h"
 #include "streamit/broker.h"
+#include "streamit/minmax.h"
 #include "streamit/move.h"
 
 enum {

@@ -1,9 +1,9 @@
 /* cmd_transactions.c -- the commands of the noun `transaction`. */
 #include <string.h>
-#include <sys/param.h>
 
 #include "cli.h"
 #include "load_generator.h"
+#include "streamit/minmax.h"
 
 enum { OPT_ID = CLI_OPT_OWN, OPT_OLDER_THAN, OPT_ALL, LEADER_WAIT_MS = 5000, MARKERS_US = 5000 };
 

@@ -2,12 +2,12 @@
  * warnings. */
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 #include <unistd.h>
 
 #include "cli.h"
 #include "lib/base/xalloc.h"
 #include "parallel.h"
+#include "streamit/minmax.h"
 #include "streamit/queues.h"
 
 int cli_list_offset(const struct cli *cli, const struct cli_source *source, int32_t partition,

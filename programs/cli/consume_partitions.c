@@ -9,9 +9,9 @@
  * second, and looks up its start and end when it has a leader.
  */
 #include <string.h>
-#include <sys/param.h>
 
 #include "consume.h"
+#include "streamit/minmax.h"
 
 enum {
     PARTITION_KEY_SIZE = 272, /* TOPIC/PARTITION */

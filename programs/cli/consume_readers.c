@@ -3,11 +3,11 @@
  * Without --until-end and --count, temporary errors are warnings, and the command keeps trying.
  */
 #include <stdlib.h>
-#include <sys/param.h>
 #include <unistd.h>
 
 #include "consume.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 enum { WARNING_US = 1000000 }; /* a reader warns at most this often, however many partitions fail */
 

@@ -4,12 +4,12 @@
 #include <ctype.h>
 #include <stdlib.h>
 #include <strings.h>
-#include <sys/param.h>
 
 #include "csv_mark.h"
 #include "field_path.h"
 #include "lib/base/xalloc.h"
 #include "lib/serde/json_out.h"
+#include "streamit/minmax.h"
 #include "streamit/text.h"
 
 enum { SHOWN_MAX = 30 }; /* bytes of a cell in a message */

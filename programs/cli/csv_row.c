@@ -4,10 +4,10 @@
 #include <csv.h>
 #include <string.h>
 #include <strings.h>
-#include <sys/param.h>
 
 #include "lib/base/xalloc.h"
 #include "lib/serde/json_out.h"
+#include "streamit/minmax.h"
 #include "streamit/text.h"
 
 enum { CELL_GROWTH_BYTES = 1 << 20 }; /* libcsv would grow its buffer by 128 bytes */

@@ -4,7 +4,6 @@
 #include <fnmatch.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 #include <sys/prctl.h>
 #include <sys/wait.h>
 #include <unistd.h>
@@ -14,6 +13,7 @@
 #include "lib/base/units.h"
 #include "lib/base/xalloc.h"
 #include "streamit/metrics.h"
+#include "streamit/minmax.h"
 
 enum {
     POLL_MS = 5,

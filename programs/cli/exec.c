@@ -17,12 +17,12 @@
 #include <stdbool.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
 #include "cli.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 enum {
     PIPE_BYTES_MAX = 1 << 20, /* what Linux allows an ordinary user by default */

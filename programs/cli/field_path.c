@@ -2,9 +2,9 @@
 #include "field_path.h"
 
 #include <stdlib.h>
-#include <sys/param.h>
 
 #include "lib/serde/number.h"
+#include "streamit/minmax.h"
 
 enum { KEY_EXPONENT_MAX = 400 }; /* beyond any double */
 

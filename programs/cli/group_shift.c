@@ -12,12 +12,12 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "decoder.h"
 #include "lib/base/escape.h"
 #include "lib/base/xalloc.h"
 #include "preview.h"
+#include "streamit/minmax.h"
 #include "streamit/queues.h"
 
 enum { POLL_MS = 50, EXCERPT_SIZE = 400 };

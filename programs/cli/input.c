@@ -3,11 +3,11 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "field_path.h"
 #include "lib/base/xalloc.h"
 #include "streamit/base64.h"
+#include "streamit/minmax.h"
 #include "streamit/record_batch.h"
 #include "streamit/text.h"
 

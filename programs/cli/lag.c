@@ -6,9 +6,9 @@
 #include "streamit/lag.h"
 
 #include <string.h>
-#include <sys/param.h>
 
 #include "cli.h"
+#include "streamit/minmax.h"
 #include "streamit/queues.h"
 
 /* True if the group has no offset in the partition of `wait`. It may then read uncommitted records,

@@ -8,9 +8,10 @@
 #include <poll.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 #include <sys/stat.h>
 #include <unistd.h>
+
+#include "streamit/minmax.h"
 
 enum { BLOCK = 1 << 20, WAIT_MS = 100, MARK_LEN = 3 };
 

@@ -9,7 +9,8 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
+
+#include "streamit/minmax.h"
 
 static bool is_lost(const struct loss *loss, const struct sti_admin_node *node)
 {

@@ -3,10 +3,10 @@
 
 #include <string.h>
 #include <sys/ioctl.h>
-#include <sys/param.h>
 #include <unistd.h>
 
 #include "call.h"
+#include "streamit/minmax.h"
 
 enum { POLL_US = 500000, BAR_WIDTH = 20, TEXT_SIZE = 128, KEY_SIZE = 288 };
 

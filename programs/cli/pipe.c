@@ -9,9 +9,10 @@
 #include <poll.h>
 #include <stdbool.h>
 #include <sys/ioctl.h>
-#include <sys/param.h>
 #include <sys/stat.h>
 #include <unistd.h>
+
+#include "streamit/minmax.h"
 
 enum { PAUSE_US_MIN = 100, PAUSE_US_MAX = 50000 };
 

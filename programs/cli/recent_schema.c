@@ -1,8 +1,7 @@
 /* recent_schema.c -- decodes the last records of a topic, as `consume` would; see recent_schema.h. */
 #include "recent_schema.h"
 
-#include <sys/param.h>
-
+#include "streamit/minmax.h"
 #include "tail.h"
 
 enum { PARTITIONS_MAX = 4, OFFSETS_MAX = 8, TIMEOUT_MS = 5000 };

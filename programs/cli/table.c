@@ -10,12 +10,12 @@
 #include <limits.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "cli.h"
 #include "lib/base/buffer.h"
 #include "lib/base/escape.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 enum { COLUMNS_MAX = 16, CUT_MIN = 12, GAP = 2, MARKS_MAX = 6 };
 /* Marks the omitted part of a shortened text. Cells contain no other control characters. */

@@ -2,9 +2,9 @@
 #include "tail.h"
 
 #include <stdlib.h>
-#include <sys/param.h>
 
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 enum {
     POLL_MS = 2, /* markers move the position without ending a poll */

@@ -29,13 +29,13 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
-#include <sys/param.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
 #include "lib/base/xalloc.h"
 #include "power.h"
 #include "runner.h"
+#include "streamit/minmax.h"
 
 enum { NO_CUT = -1, BUCKETS = 1024, BLOCK = 4096 };
 

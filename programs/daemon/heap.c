@@ -4,8 +4,9 @@
 #include <fcntl.h>
 #include <malloc.h>
 #include <stdlib.h>
-#include <sys/param.h>
 #include <unistd.h>
+
+#include "streamit/minmax.h"
 
 /* gRPC takes its read blocks from malloc; without these thresholds each block of more than 128 KB
  * costs page faults. Blocks from 8 MB on return to the system at once: otherwise each arena would

@@ -17,13 +17,13 @@
 #include <stdlib.h>
 #include <string.h>
 #include <strings.h>
-#include <sys/param.h>
 #include <unistd.h>
 
 #include <apr_strings.h>
 #include <apr_tables.h>
 
 #include "kernel/config/config.h"
+#include "streamit/minmax.h"
 
 enum { LISTENERS_MAX = 16, LISTENER_NAME_MAX = 40 };
 

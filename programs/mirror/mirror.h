@@ -16,7 +16,6 @@
 #include <semaphore.h>
 #include <stdatomic.h>
 #include <stdlib.h>
-#include <sys/param.h>
 
 #include "lib/base/buffer.h"
 #include "lib/base/hash.h"
@@ -27,6 +26,7 @@
 #include "lib/base/xalloc.h"
 #include "programs/cli/cli.h"
 #include "streamit/appender.h"
+#include "streamit/minmax.h"
 
 enum {
     BATCH_RECORDS_MAX = 4096,

@@ -9,11 +9,12 @@
 #include <signal.h>
 #include <stddef.h>
 #include <stdlib.h>
-#include <sys/param.h>
 #include <sys/prctl.h>
 #include <sys/resource.h>
 #include <sys/syscall.h>
 #include <unistd.h>
+
+#include "streamit/minmax.h"
 
 /* Lower a limit. One that is already lower stays. */
 static void limit_set(__rlimit_resource_t resource, rlim_t soft, rlim_t hard)

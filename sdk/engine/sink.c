@@ -1,8 +1,7 @@
 /* sink.c -- the steps of a sink, its group and its partitions. See streamit/sink.h. */
-#include <sys/param.h>
-
 #include "sink_private.h"
 #include "streamit/alloc.h"
+#include "streamit/minmax.h"
 
 enum { GROUP_TAG = 1, JOIN_PAUSE_S = 2, DRAIN_MS_MAX = 3000 };
 

@@ -4,10 +4,9 @@
  * each partition is noted with each report. The coordinator can learn of the deletion before this
  * node does, so a revoked partition with a backlog is watched for a few seconds.
  */
-#include <sys/param.h>
-
 #include "sink_private.h"
 #include "streamit/alloc.h"
+#include "streamit/minmax.h"
 
 enum { WATCHED_S = 3 };
 

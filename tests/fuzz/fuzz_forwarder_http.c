@@ -4,11 +4,11 @@
  * An input is a byte that selects one of these, and fields that each end with a zero.
  */
 #include <string.h>
-#include <sys/param.h>
 
 #include "fuzz.h"
 #include "plugins/forwarder_http/parcel.h"
 #include "streamit/json.h"
+#include "streamit/minmax.h"
 
 enum { FIELDS_MAX = 16, NOW_S = 1800000000 };
 

@@ -6,10 +6,10 @@
  * trimmed, as if it were too large, and the result is read in the same way.
  */
 #include <string.h>
-#include <sys/param.h>
 
 #include "codec.h"
 #include "fuzz.h"
+#include "streamit/minmax.h"
 #include "trim.h"
 
 static const struct kafka_schema *choose_schema(int16_t key)

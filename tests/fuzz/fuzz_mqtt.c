@@ -6,12 +6,11 @@
  * part is the key that delivered records get, and also their headers. The second is the value of
  * the stored session of the client "a", or nothing.
  */
-#include <sys/param.h>
-
 #include "fuzz.h"
 #include "mqtt_node.h"
 #include "plugins/mqtt/session.h"
 #include "programs/conformance/protocol/memory_listener.h"
+#include "streamit/minmax.h"
 
 enum {
     LOGIN_FAILS = 1,

@@ -1,10 +1,9 @@
 /* mqtt_node.c -- the node around fuzz_mqtt.c. mqtt_node.h has the contract. */
 #include "mqtt_node.h"
 
-#include <sys/param.h>
-
 #include "fuzz.h"
 #include "streamit/alloc.h"
+#include "streamit/minmax.h"
 
 enum { TASKS_MAX = 16, CLIENTS_MAX = 16, READERS_MAX = 32, METRICS_MAX = 16, EPOCH = 1 };
 

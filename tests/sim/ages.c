@@ -9,11 +9,11 @@
  * stays ahead beyond the pause, and one that is corrected while the node is off or just before.
  */
 #include <stdio.h>
-#include <sys/param.h>
 
 #include "broker/catalog/catalog.h"
 #include "broker/partition/partition.h"
 #include "sim.h"
+#include "streamit/minmax.h"
 
 #define SECOND_US INT64_C(1000000)
 #define DAY_US    (86400 * SECOND_US)

@@ -21,9 +21,9 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "sim.h"
+#include "streamit/minmax.h"
 #include "streamit/record_batch.h"
 #include "streamit/transport.h"
 

@@ -3,10 +3,10 @@
  * The functions run the simulation until their call has succeeded.
  */
 #include <stdlib.h>
-#include <sys/param.h>
 
 #include "sim.h"
 #include "streamit/engine.h"
+#include "streamit/minmax.h"
 #include "streamit/record_batch.h"
 
 enum { VALUE_BYTES = 400, TIMEOUT_MS = 1500, STEP_US = 10000, ATTEMPTS_MAX = 300 };

@@ -12,11 +12,11 @@
  */
 #include <stdio.h>
 #include <stdlib.h>
-#include <sys/param.h>
 
 #include "broker/catalog/catalog.h"
 #include "broker/cluster/cluster.h"
 #include "disk.h"
+#include "streamit/minmax.h"
 
 #define SECONDS(s) (UINT64_C(1000000) * (s))
 

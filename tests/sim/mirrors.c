@@ -5,10 +5,10 @@
  * so late attempts are common. Each continues at the highest log end that a response has named.
  */
 #include <stdlib.h>
-#include <sys/param.h>
 
 #include "sim.h"
 #include "streamit/engine.h"
+#include "streamit/minmax.h"
 #include "streamit/record_batch.h"
 
 #define SOURCE_START ((INT64_C(1) << 32) + 5)

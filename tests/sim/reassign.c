@@ -9,11 +9,10 @@
  *
  * Six machines hold one partition. In a set of machines, bit i stands for the node with the id i.
  */
-#include <sys/param.h>
-
 #include "broker/catalog/catalog.h"
 #include "broker/common/broker.h"
 #include "disk.h"
+#include "streamit/minmax.h"
 
 enum {
     WAIT_US = 60000000,

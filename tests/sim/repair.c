@@ -9,10 +9,9 @@
  */
 #include "broker/cluster/repair.h"
 
-#include <sys/param.h>
-
 #include "broker/cluster/cluster.h"
 #include "disk.h"
+#include "streamit/minmax.h"
 
 enum {
     AFTER_US = 8000000,

@@ -4,9 +4,9 @@
  * With some room left, the broker slows and then refuses appends. With none, writes fail before the
  * broker has measured the disk. Removed segments free their space. The metadata always has space.
  */
-#include <sys/param.h>
-
 #include "disk.h"
+
+#include "streamit/minmax.h"
 
 enum {
     ROOM_BYTES_MAX = 128 << 10, /* a little more than the tenth at which appends are slowed */

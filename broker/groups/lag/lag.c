@@ -22,7 +22,8 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
+
+#include "streamit/minmax.h"
 
 enum {
     REFRESH_US = 5000000,

@@ -14,12 +14,12 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "broker/partition/remote/remote.h"
 #include "lib/base/xalloc.h"
 #include "streamit/engine.h"
 #include "streamit/internal/control.pb-c.h"
+#include "streamit/minmax.h"
 
 enum {
     TIMEOUT_MS = 2000,

@@ -14,11 +14,11 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "broker/groups/expiry.h"
 #include "broker/groups/queue_groups.h"
 #include "broker/groups/state/queue.h"
+#include "streamit/minmax.h"
 
 #define SHOWN_US UINT64_C(86400000000)
 

@@ -15,7 +15,8 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
+
+#include "streamit/minmax.h"
 
 enum {
     PATIENCE_US = 10000000,     /* how long a start waits for leaders that do not respond */

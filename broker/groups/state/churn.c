@@ -2,7 +2,8 @@
 #include "broker/groups/state/churn.h"
 
 #include <stdio.h>
-#include <sys/param.h>
+
+#include "streamit/minmax.h"
 
 enum {
     SERIES_GAP_US = 600000000, /* twice Kafka's default max.poll.interval.ms */

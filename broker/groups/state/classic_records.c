@@ -1,9 +1,8 @@
 /* classic_records.c -- encodes and decodes the record of a classic group: see records.h. */
 #include "broker/groups/state/records.h"
 
-#include <sys/param.h>
-
 #include "broker/groups/state/internal.h"
+#include "streamit/minmax.h"
 
 static void put_optional(struct buffer *out, const char *text)
 {

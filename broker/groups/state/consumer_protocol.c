@@ -1,9 +1,8 @@
 /* consumer_protocol.c -- decodes the subscriptions and assignments of classic consumers. */
 #include "broker/groups/state/consumer_protocol.h"
 
-#include <sys/param.h>
-
 #include "broker/groups/state/records.h"
+#include "streamit/minmax.h"
 
 enum { OWNED_VERSION = 1, NEWEST_VERSION = 3 };
 

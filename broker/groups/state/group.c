@@ -4,13 +4,13 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "broker/groups/state/classic.h"
 #include "broker/groups/state/topics.h"
 #include "lib/base/assert.h"
 #include "lib/base/siphash.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 /* ---- the table ----------------------------------------------------------------------------- */
 

@@ -3,11 +3,11 @@
 
 #include <stdio.h>
 #include <stdlib.h>
-#include <sys/param.h>
 
 #include "broker/groups/state/internal.h"
 #include "lib/base/assert.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 /* ---- members ------------------------------------------------------------------------------- */
 

@@ -2,9 +2,9 @@
 #include "broker/groups/state/pattern.h"
 
 #include <string.h>
-#include <sys/param.h>
 
 #include "streamit/auth.h"
+#include "streamit/minmax.h"
 
 bool group_is_pattern(const char *text)
 {

@@ -3,10 +3,10 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "broker/groups/state/records.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 enum { FATES = 4, RANGE_BYTES_MIN = 3 };
 

@@ -4,12 +4,12 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "broker/groups/state/internal.h"
 #include "broker/groups/state/mixed.h"
 #include "broker/groups/state/queue.h"
 #include "broker/groups/state/topics.h"
+#include "streamit/minmax.h"
 
 enum { PARTITIONS_MAX = 1000000 /* default limit on partition numbers */ };
 

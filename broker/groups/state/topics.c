@@ -4,13 +4,13 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "broker/groups/state/classic.h"
 #include "broker/groups/state/queue.h"
 #include "broker/groups/state/topics.h"
 #include "lib/base/hash.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 enum { SPARSE_MAX = 64 }; /* at this many sparse partitions, a topic gets its full array */
 

@@ -3,9 +3,8 @@
 #include "broker/common/regex.h"
 #include "broker/groups/admission.h"
 
-#include <sys/param.h>
-
 #include "broker/users/users.h"
+#include "streamit/minmax.h"
 
 enum { VISIT_STEPS = 8 /* to visit a topic */ };
 

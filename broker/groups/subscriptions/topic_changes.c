@@ -13,7 +13,8 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
+
+#include "streamit/minmax.h"
 
 /* ---- the list ------------------------------------------------------------------------------ */
 

@@ -13,12 +13,12 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "lib/base/buffer.h"
 #include "lib/base/cursor.h"
 #include "lib/base/encoding.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 struct producer {
     struct producer *next; /* the next producer in the bucket */

@@ -5,10 +5,10 @@
  * decode to a hundred, so the decoder gets only the memory that a valid message can need.
  */
 #include <stdlib.h>
-#include <sys/param.h>
 
 #include "broker/partition/remote/remote.h"
 #include "lib/base/encoding.h"
+#include "streamit/minmax.h"
 
 enum { FRAME_VERSION = 1, FRAME_CRC_POS = 2, FRAME_HEAD = 6 };
 

@@ -5,11 +5,11 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "lib/base/buffer.h"
 #include "lib/base/cursor.h"
 #include "lib/base/encoding.h"
+#include "streamit/minmax.h"
 
 enum { SPANS_MIN = 8, SNAP_VERSION = 2, SNAP_CRC_FROM = 6, SNAP_HEAD = 18, SNAP_SPAN = 32 };
 

@@ -8,12 +8,12 @@
 #include <stddef.h>
 #include <stdint.h>
 #include <stdlib.h>
-#include <sys/param.h>
 #include <unistd.h>
 
 #include <cmocka.h>
 
 #include "lib/base/rewrite.h"
+#include "streamit/minmax.h"
 
 enum { MIB = 1 << 20, FILE_BYTES = 3 * MIB + 123 };
 

@@ -7,10 +7,10 @@
 #include <cmocka.h>
 #include <stdio.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "lib/net/inflight.h"
 #include "streamit/broker.h"
+#include "streamit/minmax.h"
 
 enum { MIB = 1 << 20, CALLS = 301, PUBLIC_CALLS = 4, UNREAD = 128 * MIB, WANTED = 50 * MIB };
 

@@ -12,11 +12,11 @@
 #include <endian.h>
 #include <stdio.h>
 #include <stdlib.h>
-#include <sys/param.h>
 
 #include "internal.h"
 #include "lib/base/encoding.h"
 #include "lib/serde/number.h"
+#include "streamit/minmax.h"
 #include "streamit/text.h"
 
 enum {

@@ -4,12 +4,12 @@
 #include <stdckdint.h>
 #include <stdio.h>
 #include <stdlib.h>
-#include <sys/param.h>
 
 #include "internal.h"
 #include "lib/serde/calendar.h"
 #include "lib/serde/decimal.h"
 #include "streamit/base64.h"
+#include "streamit/minmax.h"
 
 enum { NANOS_PER_SECOND = 1000000000, UUID_BYTES = 16 };
 

@@ -8,7 +8,8 @@
  * matcher decides. It needs no such memory, but is slower, and has no back references.
  */
 #include <stdlib.h>
-#include <sys/param.h>
+
+#include "streamit/minmax.h"
 
 #define PCRE2_CODE_UNIT_WIDTH 8
 #include <pcre2.h>

@@ -2,10 +2,9 @@
  *
  * A validation keeps no path, because most values fit. The place of a node in its tree shows it.
  */
-#include <sys/param.h>
-
 #include "lib/serde/encoding.h"
 #include "rules.h"
+#include "streamit/minmax.h"
 
 enum { LEVELS_MAX = 36, NAME_SHOWN_MAX = 40 }; /* an error has no room for more */
 

@@ -7,9 +7,9 @@
  */
 #include <ctype.h>
 #include <stdlib.h>
-#include <sys/param.h>
 
 #include "rules.h"
+#include "streamit/minmax.h"
 
 enum { RUNS_MAX = 32 };
 

@@ -7,10 +7,10 @@
  * keywords have evaluated. For them, `seen` has a flag for each child. Otherwise it is NULL.
  */
 #include <stdlib.h>
-#include <sys/param.h>
 
 #include "lib/base/xalloc.h"
 #include "rules.h"
+#include "streamit/minmax.h"
 
 /* References can multiply the work for any value, so the steps follow from its size. */
 enum { STEPS_MIN = 1 << 20, STEPS_PER_BYTE = 64, STEPS_MAX = 16 << 20, DEPTH_MAX = 1000 };

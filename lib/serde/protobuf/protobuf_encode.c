@@ -14,7 +14,6 @@
 #include <ctype.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "lib/serde/calendar.h"
 #include "lib/serde/decimal.h"
@@ -22,6 +21,7 @@
 #include "lib/serde/number.h"
 #include "protobuf.h"
 #include "streamit/base64.h"
+#include "streamit/minmax.h"
 
 enum { LOCAL_MEMBERS = 32 };
 

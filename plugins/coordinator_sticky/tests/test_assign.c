@@ -6,9 +6,9 @@
 #include <stdint.h>
 
 #include <cmocka.h>
-#include <sys/param.h>
 
 #include "../assign.h"
+#include "streamit/minmax.h"
 
 enum { MEMBERS = 6, TOPICS = 3, SIZE_MOST = 40 };
 

@@ -4,13 +4,13 @@
 
 #include <pthread.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "console.h"
 #include "lib/base/peer_claim.h"
 #include "lib/limits/fair_queue.h"
 #include "streamit/broker.h"
 #include "streamit/engine.h"
+#include "streamit/minmax.h"
 #include "streamit/peer.h"
 #include "streamit/serde.h"
 

@@ -1,7 +1,7 @@
 /* decode.c -- filters the records of a request, and writes a row for each match. */
 #include <stdlib.h>
-#include <sys/param.h>
 
+#include "streamit/minmax.h"
 #include "worker.h"
 
 struct scan {

@@ -1,8 +1,8 @@
 /* encode.c -- encodes the values of a request, or describes their schemas. */
 #include <stdlib.h>
-#include <sys/param.h>
 
 #include "lib/serde/protobuf/protobuf.h"
+#include "streamit/minmax.h"
 #include "worker.h"
 
 enum { OUTLINE_FIELDS_MAX = 50, OUTLINE_CHOICES_MAX = 4, MESSAGES_MAX = 50 };

@@ -11,11 +11,10 @@
 
 #include <protobuf-c/protobuf-c.h>
 
-#include <sys/param.h>
-
 #include "services.h"
 #include "streamit/broker.h"
 #include "streamit/engine.h"
+#include "streamit/minmax.h"
 #include "streamit/v1/streamit.pb-c.h"
 
 #define RPC_API           "/streamit.v1.StreamIt/"

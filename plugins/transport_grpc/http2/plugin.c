@@ -4,13 +4,13 @@
  * services to lib/http2.
  */
 #include <stdlib.h>
-#include <sys/param.h>
 
 #include "../api/plugin.h"
 #include "lib/base/cores.h"
 #include "lib/base/xalloc.h"
 #include "lib/tls/options.h"
 #include "streamit/metrics.h"
+#include "streamit/minmax.h"
 
 struct conf {
     struct rpc_conf api; /* must be first */

@@ -6,10 +6,10 @@
 #include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "access_call.h"
 #include "lib/base/principal.h"
+#include "streamit/minmax.h"
 
 #define CLUSTER_NAME "kafka-cluster"
 

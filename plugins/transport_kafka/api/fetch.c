@@ -9,11 +9,11 @@
  * are then moved into the request, because the next Fetch may begin before this response is sent.
  */
 #include <string.h>
-#include <sys/param.h>
 
 #include "../connection.h"
 #include "fetch_session.h"
 #include "lib/base/hash.h"
+#include "streamit/minmax.h"
 #include "unread.h"
 
 enum {

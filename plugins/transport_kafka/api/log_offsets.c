@@ -3,9 +3,9 @@
  * All three name partitions and get one offset for each, so they share the broker's entries. The
  * response is built first, and each entry points to its place there.
  */
-#include <sys/param.h>
-
 #include "partitions.h"
+
+#include "streamit/minmax.h"
 
 enum {
     DELETE_TIMEOUT_MIN_MS = 1000, /* Kafka deletes even with timeout 0, and the broker would not */

@@ -1,13 +1,13 @@
 /* metadata.c -- Metadata, DescribeTopicPartitions, DescribeCluster, DescribeLogDirs and
  * ListConfigResources. */
 #include <stdlib.h>
-#include <sys/param.h>
 
 #include "config_names.h"
 #include "group_call.h"
 #include "lib/base/buffer.h"
 #include "metadata_view.h"
 #include "producer_failover.h"
+#include "streamit/minmax.h"
 
 enum {
     FIRST_VERSION_WITH_IDS = 12, /* versions 10 and 11 have the fields, but may not use them */

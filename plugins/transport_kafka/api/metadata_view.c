@@ -2,7 +2,8 @@
 #include "metadata_view.h"
 
 #include <stdlib.h>
-#include <sys/param.h>
+
+#include "streamit/minmax.h"
 
 enum {
     /* The copy, the response and its encoding, for usual names and three replicas. The arena

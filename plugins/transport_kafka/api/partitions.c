@@ -2,9 +2,9 @@
 #include "partitions.h"
 
 #include <string.h>
-#include <sys/param.h>
 
 #include "lib/base/siphash.h"
+#include "streamit/minmax.h"
 
 enum { PAUSE_MAX_MS = 64, PARTITIONS_PER_MS = 64 };
 

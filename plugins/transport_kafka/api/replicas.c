@@ -3,10 +3,9 @@
  * A change is one call of change_cluster, with an entry for each partition in the order of the
  * request. The list may be long, so it is built and checked on the executor.
  */
-#include <sys/param.h>
-
 #include "metadata_view.h"
 #include "partitions.h"
+#include "streamit/minmax.h"
 
 enum {
     ELECTION_PREFERRED = 0,

@@ -10,10 +10,10 @@
  * length.
  */
 #include <stdlib.h>
-#include <sys/param.h>
 
 #include "partitions.h"
 #include "share_session.h"
+#include "streamit/minmax.h"
 #include "unread.h"
 
 enum {

@@ -1,10 +1,10 @@
 /* share_offsets.c -- DescribeShareGroupOffsets, AlterShareGroupOffsets and DeleteShareGroupOffsets.
  * The offset of a queue group is its first record that is not finished. */
 #include <stdlib.h>
-#include <sys/param.h>
 
 #include "group_call.h"
 #include "partitions.h"
+#include "streamit/minmax.h"
 
 enum {
     ENTRY_BYTES = 256, /* for a partition: its entry, its part of the response, and the encoding */

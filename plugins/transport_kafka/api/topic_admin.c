@@ -5,9 +5,9 @@
 #include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
-#include <sys/param.h>
 
 #include "lib/base/assert.h"
+#include "streamit/minmax.h"
 
 enum {
     BATCH_ITEMS_MAX = 64,

@@ -1,7 +1,7 @@
 /* unread.c -- charges the records of a Fetch or ShareFetch response to its client. */
 #include "unread.h"
 
-#include <sys/param.h>
+#include "streamit/minmax.h"
 
 void kafka_drop_records(struct sti_fetch_row *partition)
 {

@@ -7,11 +7,11 @@
 #include "trim.h"
 
 #include <string.h>
-#include <sys/param.h>
 
 #include "codec.h"
 #include "lib/base/encoding.h"
 #include "messages.h"
+#include "streamit/minmax.h"
 
 enum {
     TRANSACTION_VERSION = 3,

@@ -10,13 +10,13 @@
 #include <cmocka.h>
 #include <sys/epoll.h>
 #include <sys/eventfd.h>
-#include <sys/param.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
 #include "../connection.h"
 #include "lib/base/encoding.h"
 #include "lib/net/net_internal.h"
+#include "streamit/minmax.h"
 #include "streamit/record_batch.h"
 #include "test_host.h"
 

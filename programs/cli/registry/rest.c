@@ -10,10 +10,10 @@
 #include "rest.h"
 
 #include <stdio.h>
-#include <sys/param.h>
 #include <time.h>
 
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 enum { ATTEMPT_MS = 2000, PROBE_MS = 5000, PROBE_BYTES_MAX = 65536, SEARCH_AGAIN_MS = 10000 };
 

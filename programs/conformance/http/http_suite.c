@@ -9,13 +9,13 @@
  */
 #include <malloc.h>
 #include <pthread.h>
-#include <sys/param.h>
 #include <sys/resource.h>
 
 #include "../conform.h"
 #include "lib/base/buffer.h"
 #include "lib/base/xalloc.h"
 #include "memory_request.h"
+#include "streamit/minmax.h"
 
 enum { THREADS = 4, RUNS = 200, INPUTS_MAX = 64, NOISE_BYTES = 10000 };
 

@@ -5,12 +5,12 @@
 #include <pthread.h>
 #include <semaphore.h>
 #include <sys/mman.h>
-#include <sys/param.h>
 #include <sys/resource.h>
 #include <time.h>
 #include <unistd.h>
 
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 enum {
     SUBSCRIPTIONS_MAX = 256,

@@ -6,12 +6,12 @@
 #include <malloc.h>
 #include <pthread.h>
 #include <sched.h>
-#include <sys/param.h>
 #include <sys/resource.h>
 
 #include "../conform.h"
 #include "lib/base/xalloc.h"
 #include "memory_listener.h"
+#include "streamit/minmax.h"
 
 enum { THREADS = 4, RUNS = 200, PIECE_LEN_MAX = 64, NOISE_BYTES = 20000 };
 

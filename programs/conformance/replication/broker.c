@@ -10,9 +10,9 @@
 #include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "lib/base/cursor.h"
+#include "streamit/minmax.h"
 #include "streamit/record_batch.h"
 
 enum { PAUSE_US = 2000 };

@@ -6,10 +6,10 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 #include <unistd.h>
 
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 #include "streamit/peer.h"
 #include "streamit/record_batch.h"
 

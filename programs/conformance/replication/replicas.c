@@ -6,10 +6,10 @@
 #include "replication_suite.h"
 
 #include <inttypes.h>
-#include <sys/param.h>
 #include <unistd.h>
 
 #include "lib/base/cursor.h"
+#include "streamit/minmax.h"
 #include "streamit/peer_sim.h"
 
 enum {

@@ -7,10 +7,10 @@
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "lib/base/xalloc.h"
 #include "storage_suite.h"
+#include "streamit/minmax.h"
 
 /* ---- encoding ------------------------------------------------------------------------------- */
 

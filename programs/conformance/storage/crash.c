@@ -18,12 +18,12 @@
 #include <poll.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 #include <time.h>
 #include <unistd.h>
 
 #include "cases.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 enum kind {
     NOTE_READY,

@@ -12,13 +12,13 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 #include <sys/resource.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
 #include "cases.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 static void fill(struct conform *conform, struct storage_part *p, struct storage_model *m,
                  int batches, uint32_t most)

@@ -7,10 +7,10 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "cases.h"
 #include "lib/base/xalloc.h"
+#include "streamit/minmax.h"
 
 enum { PARTITIONS = 3, BLOB_NAMES = 3, HELD = 4, STEPS = 500 };
 

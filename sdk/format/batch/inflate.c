@@ -19,7 +19,6 @@
  *           the window, matches from beyond the window, the formats before version 0.8
  */
 #include <stdlib.h>
-#include <sys/param.h>
 
 #include <lz4frame.h>
 #include <snappy-c.h>
@@ -27,6 +26,7 @@
 #include <zstd.h>
 #include <zstd_errors.h>
 
+#include "streamit/minmax.h"
 #include "strict.h"
 
 #define INFLATE_CAPACITY_MIN ((size_t)16384)

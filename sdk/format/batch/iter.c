@@ -17,8 +17,8 @@
  */
 #include <stdio.h>
 #include <stdlib.h>
-#include <sys/param.h>
 
+#include "streamit/minmax.h"
 #include "strict.h"
 
 /* The unread part of a record, and the details for an error message. */

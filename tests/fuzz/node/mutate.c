@@ -5,10 +5,10 @@
  */
 #include <math.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "lib/base/encoding.h"
 #include "node.h"
+#include "streamit/minmax.h"
 
 size_t LLVMFuzzerMutate(uint8_t *data, size_t len, size_t len_max);
 size_t LLVMFuzzerCustomMutator(uint8_t *data, size_t len, size_t len_max, unsigned seed);

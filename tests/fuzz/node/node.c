@@ -7,13 +7,13 @@
 
 #include <string.h>
 #include <sys/auxv.h>
-#include <sys/param.h>
 #include <sys/stat.h>
 
 #include "broker/broker_plugin.h"
 #include "broker/catalog/catalog.h"
 #include "broker/common/broker.h"
 #include "kernel/config/option.h"
+#include "streamit/minmax.h"
 #include "virtual_host.h"
 
 extern const struct sti_plugin sti_plugin_peer_sim, sti_plugin_storage_memory,

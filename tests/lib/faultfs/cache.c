@@ -12,12 +12,12 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
 #include <unistd.h>
 
 #include "faultfs.h"
+#include "streamit/minmax.h"
 
 static const uint64_t PAGE_BYTES = 4096;
 

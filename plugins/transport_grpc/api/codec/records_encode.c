@@ -13,8 +13,8 @@
 #include <stdckdint.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
+#include "streamit/minmax.h"
 #include "streamit/record_batch.h"
 
 enum {

@@ -6,7 +6,8 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
+
+#include "streamit/minmax.h"
 
 /* A smaller part is copied, because it could keep a file open or a large buffer in memory. */
 enum { REFERENCED_BYTES_MIN = 64 << 10, FIELD_HEAD_MAX = 20 };

@@ -4,7 +4,6 @@
 #include <stddef.h>
 #include <stdint.h>
 #include <stdlib.h>
-#include <sys/param.h>
 
 #include <cmocka.h>
 
@@ -12,6 +11,7 @@
 #include "../messages.h"
 #include "../trim.h"
 #include "lib/base/encoding.h"
+#include "streamit/minmax.h"
 
 static struct net_arena arena;
 
