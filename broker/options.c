@@ -1,6 +1,7 @@
 /* options.c -- the options of the broker, in the group `broker` of the configuration. */
 #include "broker/options.h"
 
+#include <stdcountof.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -356,7 +357,7 @@ static const struct sti_option *const own_options[] = {
                    "in memory; more get THROTTLED. The last eighth is for clients that have few."),
 };
 
-enum { OWN_OPTIONS = sizeof own_options / sizeof own_options[0], DEFAULT_HELP_SIZE = 160 };
+enum { OWN_OPTIONS = countof(own_options), DEFAULT_HELP_SIZE = 160 };
 
 const struct sti_option *broker_options[OWN_OPTIONS + TOPIC_SETTINGS_MAX + 1];
 
@@ -520,7 +521,7 @@ void broker_options_warn(struct broker *broker, const struct broker_conf *conf)
                                                "replica_compare_interval_ms"};
     const struct broker_groups_conf *groups = &conf->groups;
 
-    for (size_t i = 0; !broker->clustered && i < sizeof for_clusters / sizeof *for_clusters; i++) {
+    for (size_t i = 0; !broker->clustered && i < countof(for_clusters); i++) {
         warn_if_set(broker, for_clusters[i], "this node is standalone");
     }
 

@@ -12,6 +12,7 @@
  *   - The partitions close between `stop` and `wait`, because that ends the writes of coordinators.
  *   - tiering/ is awaited after the metadata is closed, because only that ends its proposals.
  */
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -251,7 +252,7 @@ static const struct broker_module modules[] = {
                       {BROKER_READER_LOSSES, broker_losses_serve}}},
 };
 
-enum { MODULES = sizeof modules / sizeof modules[0] };
+enum { MODULES = countof(modules) };
 enum direction { FORWARD, REVERSE };
 
 /* Call a function without a result in each module that has it. */

@@ -1,6 +1,7 @@
 /* client.c -- the client object, its poll thread and its connections. */
 #include "internal.h"
 
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -189,7 +190,7 @@ static grpc_channel *channel_create(const struct sti_client *client, const char 
          * network under load, gRPC chooses a window that is too large for the CPU caches. */
         int_arg("grpc.http2.lookahead_bytes", window > INT32_MAX ? INT32_MAX : (int)window),
     };
-    size_t count = sizeof args / sizeof *args - (window == 0) - !by_number;
+    size_t count = countof(args) - (window == 0) - !by_number;
     grpc_channel_args channel_args = {.num_args = count, .args = args + !by_number};
     return grpc_channel_create(address, client->credentials, &channel_args);
 }
@@ -386,7 +387,7 @@ static void conn_record_failure(struct client_conn *conn, const char *details, s
     }
 
     const char *plain = last;
-    for (size_t i = 0; i < sizeof reasons / sizeof *reasons; i++) {
+    for (size_t i = 0; i < countof(reasons); i++) {
         if (strstr(text, reasons[i].grpc) != NULL) {
             plain = reasons[i].plain;
         }

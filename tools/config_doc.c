@@ -16,6 +16,7 @@
 #include <glob.h>
 #include <inttypes.h>
 #include <limits.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -681,7 +682,7 @@ static bool is_standalone(const char *name)
                                          "transport_tcp", "transport_http",  "validator_",
                                          "http_records",  "schema_registry", "mqtt",
                                          "forwarder_"};
-    for (size_t i = 0; i < sizeof others / sizeof others[0]; i++) {
+    for (size_t i = 0; i < countof(others); i++) {
         if (strncmp(name, others[i], strlen(others[i])) == 0) {
             return false;
         }

@@ -13,6 +13,7 @@
 #include <netinet/tcp.h>
 #include <pthread.h>
 #include <semaphore.h>
+#include <stdcountof.h>
 #include <unistd.h>
 
 #pragma GCC diagnostic push
@@ -143,9 +144,8 @@ static void core_open(uint16_t port)
     grpc_init();
     queue = grpc_completion_queue_create_for_next(NULL);
 
-    grpc_channel *channel =
-        grpc_channel_create(address, grpc_insecure_credentials_create(),
-                            &(grpc_channel_args){sizeof args / sizeof *args, args});
+    grpc_channel *channel = grpc_channel_create(address, grpc_insecure_credentials_create(),
+                                                &(grpc_channel_args){countof(args), args});
     call = grpc_channel_create_call(channel, NULL, GRPC_PROPAGATE_DEFAULTS, queue,
                                     grpc_slice_from_static_string(PATH), NULL,
                                     gpr_inf_future(GPR_CLOCK_MONOTONIC), NULL);

@@ -26,6 +26,7 @@
 #include <pthread.h>
 #include <stdatomic.h>
 #include <stdbool.h>
+#include <stdcountof.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
@@ -262,7 +263,7 @@ static void open_connection(const char *name, uint16_t port)
         .sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK), .sin_port = htons(port)};
     int on = 1;
 
-    for (size_t i = 0; i < sizeof wires / sizeof *wires; i++) {
+    for (size_t i = 0; i < countof(wires); i++) {
         if (strcmp(wires[i].name, name) == 0) {
             peer.wire = &wires[i];
         }

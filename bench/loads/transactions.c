@@ -17,6 +17,7 @@
  *     {"count":N,"aborted":N,"per_s":N,"p50_ms":N,"p99_ms":N,"max_ms":N}
  */
 #include <math.h>
+#include <stdcountof.h>
 
 #include "../../programs/cli/histogram.h"
 #include "../raw.h"
@@ -312,7 +313,7 @@ int main(int argc, char **argv)
                  {"read", run_read}, {"silent", run_silent}};
     static struct run run;
 
-    for (size_t i = 0; argc == 6 && i < sizeof modes / sizeof *modes; i++) {
+    for (size_t i = 0; argc == 6 && i < countof(modes); i++) {
         if (strcmp(argv[1], modes[i].name) != 0) {
             continue;
         }

@@ -13,6 +13,8 @@
  * Each step is repeated until it changes nothing. This ends, because it lowers a sum of squared
  * counts in a topic, or else one of the totals.
  */
+#include <stdcountof.h>
+
 #include "broker/catalog/placer.h"
 #include "lib/base/xalloc.h"
 #include "streamit/minmax.h"
@@ -613,7 +615,7 @@ static bool spread_roles(struct placer *placer, struct planned *list, uint32_t c
     static step_fn *const steps[] = {spread_leaders, reverse_pairs, spread_successors};
     bool changed = false;
 
-    for (size_t i = 0; i < sizeof steps / sizeof steps[0]; i++) {
+    for (size_t i = 0; i < countof(steps); i++) {
         placer->topics_only = true;
         changed |= repeat(placer, list, count, steps[i]);
         placer->topics_only = false;

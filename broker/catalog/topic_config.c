@@ -1,6 +1,7 @@
 /* topic_config.c -- checks, resolves and describes topic settings. */
 #include "broker/catalog/topic_config.h"
 
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdlib.h>
 #include <string.h>
@@ -530,7 +531,7 @@ static const char *help_as_set(const struct topic_setting *setting,
          "No effect. min.compaction.lag.ms is longer."},
         {"min.insync.replicas", set.min_insync_replicas > now.min_insync_replicas,
          "No effect. It exceeds the number of replicas, which applies instead."}};
-    for (size_t i = 0; i < sizeof reasons / sizeof reasons[0]; i++) {
+    for (size_t i = 0; i < countof(reasons); i++) {
         if (reasons[i].overridden && strcmp(reasons[i].key, setting->key) == 0) {
             return reasons[i].help;
         }

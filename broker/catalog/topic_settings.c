@@ -3,6 +3,7 @@
  * Checks, descriptions, the node's options and the reference all come from this table. Settings are
  * shown in its order: by group, then by key. Positions are not stored.
  */
+#include <stdcountof.h>
 #include <stddef.h>
 #include <string.h>
 
@@ -487,10 +488,9 @@ const struct topic_setting topic_settings[] = {
              "topic."},
 };
 
-const int topic_setting_count = sizeof topic_settings / sizeof topic_settings[0];
+const int topic_setting_count = countof(topic_settings);
 
-_Static_assert(sizeof topic_settings / sizeof topic_settings[0] <= TOPIC_SETTINGS_MAX,
-               "raise TOPIC_SETTINGS_MAX");
+_Static_assert(countof(topic_settings) <= TOPIC_SETTINGS_MAX, "raise TOPIC_SETTINGS_MAX");
 
 /* The settings that most users need. A form shows them first, in this order. */
 static const char *const usual_keys[] = {"retention.ms", "retention.bytes", "cleanup.policy",
@@ -517,7 +517,7 @@ struct sti_topic_setting topic_setting_form(int i)
         form.interface = STI_VALIDATOR_ID;
     }
 
-    for (uint32_t k = 0; k < sizeof usual_keys / sizeof usual_keys[0]; k++) {
+    for (uint32_t k = 0; k < countof(usual_keys); k++) {
         if (strcmp(row->key, usual_keys[k]) == 0) {
             form.rank = k + 1;
         }

@@ -4,6 +4,7 @@
  * The data comes from the current image. A standalone node is not registered, and
  * is shown as a cluster of one node.
  */
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -238,7 +239,7 @@ static void collect_impaired(struct broker *broker, const struct sti_metrics_vis
     } metrics[] = {{"cause=\"cut_off\"", broker_is_cut_off(broker, sti_now_us(broker->host))},
                    {"cause=\"disk_hangs\"", atomic_load(&watchdog->disk_hangs)},
                    {"cause=\"followers_lost\"", atomic_load(&watchdog->followers_lost)}};
-    for (size_t i = 0; i < sizeof metrics / sizeof metrics[0]; i++) {
+    for (size_t i = 0; i < countof(metrics); i++) {
         visitor->value(arg, STI_METRIC_GAUGE, "streamit_node_impaired", metrics[i].labels,
                        "1 while this node runs but cannot do its work, by cause",
                        metrics[i].value ? 1 : 0);
@@ -338,7 +339,7 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
          "Time that partitions were without a leader, summed over all partitions",
          (double)leaderless_us / 1e6},
     };
-    for (size_t i = 0; i < sizeof metrics / sizeof metrics[0]; i++) {
+    for (size_t i = 0; i < countof(metrics); i++) {
         visitor->value(arg, metrics[i].type, metrics[i].name, metrics[i].labels, metrics[i].help,
                        metrics[i].value);
     }

@@ -12,6 +12,8 @@
  */
 #include "broker/cluster/cluster.h"
 
+#include <stdcountof.h>
+
 enum {
     /* A slow disk hangs again and again. This is longer than the time to notice the next hang. */
     HUNG_SESSIONS = 3,
@@ -189,7 +191,7 @@ const char *broker_impairment_of(struct broker *broker, int32_t node_id)
     const struct broker_member *member = broker_member_find(c, node_id);
     size_t cause = member == NULL ? 0 : (size_t)member->impairment;
     pthread_mutex_unlock(&c->mu);
-    return cause < sizeof names / sizeof *names ? names[cause] : "unknown";
+    return cause < countof(names) ? names[cause] : "unknown";
 }
 
 bool broker_node_disk_is_silent(struct broker *broker, int32_t node_id,

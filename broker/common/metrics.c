@@ -1,4 +1,5 @@
 /* metrics.c -- the metrics of the node: names, labels and help texts. */
+#include <stdcountof.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -152,7 +153,7 @@ void broker_metrics_register(struct broker *broker)
 {
     const struct sti_host *host = broker->host;
     struct broker_metrics *m = &broker->metrics;
-    for (size_t i = 0; i < sizeof table / sizeof table[0]; i++) {
+    for (size_t i = 0; i < countof(table); i++) {
         struct sti_metric *metric =
             broker_metric(broker, table[i].type, table[i].name, table[i].labels, table[i].help);
         memcpy((char *)m + table[i].at, &metric, sizeof(void *));

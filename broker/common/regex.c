@@ -1,6 +1,7 @@
 /* regex.c -- compiles and runs a regular expression within limits. */
 #include "broker/common/regex.h"
 
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -342,7 +343,7 @@ int broker_regex_match(struct broker_regex *regex, const char *name, bool *match
     int result = PCRE2_ERROR_MATCHLIMIT;
 
     regex->points += NAME_POINTS;
-    for (size_t i = 0; i < sizeof attempts / sizeof attempts[0] && !is_decided(result); i++) {
+    for (size_t i = 0; i < countof(attempts) && !is_decided(result); i++) {
         result = match_one_path(regex, name, len, attempts[i].points);
         if (!is_decided(result)) {
             result = match_all_paths(regex, name, len, attempts[i].paths);

@@ -17,6 +17,8 @@
  */
 #include "broker/gateway/group_call.h"
 
+#include <stdcountof.h>
+
 #include "broker/cluster/cluster.h"
 #include "broker/gateway/internal.h"
 #include "broker/groups/groups.h"
@@ -60,7 +62,7 @@ static struct buffer message_encode(const struct group_message *message)
     buffer_put64(&out, request->connection);
     buffer_put32(&out, message->topic_count);
     buffer_put32(&out, message->row_count);
-    for (size_t i = 0; i < sizeof texts / sizeof texts[0]; i++) {
+    for (size_t i = 0; i < countof(texts); i++) {
         text_encode(&out, texts[i]);
     }
 
@@ -143,7 +145,7 @@ static int message_decode(const struct sti_slice *slices, size_t count,
     request->connection = cursor_get64(&in);
     message->topic_count = cursor_get32(&in);
     message->row_count = cursor_get32(&in);
-    for (size_t i = 0; i < sizeof texts / sizeof texts[0]; i++) {
+    for (size_t i = 0; i < countof(texts); i++) {
         *texts[i] = text_decode(&in);
     }
 

@@ -21,6 +21,7 @@
  *
  * A move is a job (partition/log/log.h), so a close or a reopen of the partition waits for its end.
  */
+#include <stdcountof.h>
 #include <stdlib.h>
 
 #include "broker/catalog/catalog.h"
@@ -264,7 +265,7 @@ static bool blobs_copy(struct move *move)
 
     bool ok = true, has = (move->job.log->storage.vtable->caps & move->to.vtable->caps &
                            STI_STORAGE_BLOBS) != 0;
-    for (size_t i = 0; has && ok && i < sizeof names / sizeof *names; i++) {
+    for (size_t i = 0; has && ok && i < countof(names); i++) {
         struct sti_err err = {.code = STI_OK};
         ok = broker_job_ok(&move->job, blob_copy(move, names[i], &err), &err);
     }

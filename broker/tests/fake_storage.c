@@ -1,4 +1,5 @@
 /* fake_storage.c -- logs as lists of batches in memory. */
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
@@ -182,7 +183,7 @@ static int fake_open(void *self, const struct sti_storage_open *args,
     struct fake_storage *fs = self;
 
     pthread_mutex_lock(&fs->mu);
-    if (fs->opens_begun < sizeof fs->opened / sizeof *fs->opened) {
+    if (fs->opens_begun < countof(fs->opened)) {
         snprintf(fs->opened[fs->opens_begun], sizeof *fs->opened, "%.15s", args->id->topic);
     }
 

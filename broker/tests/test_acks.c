@@ -1,4 +1,5 @@
 /* test_acks.c -- when an append is acknowledged, and how it fails if that is impossible. */
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -383,7 +384,7 @@ static void test_errors_pass_through(void **state)
     assert_int_equal(fix_produce(fix, "t", 0, 2), 0);
     FAKE_SET(fix->fs, bytes_needed, 4711);
 
-    for (size_t i = 0; i < sizeof codes / sizeof codes[0]; i++) {
+    for (size_t i = 0; i < countof(codes); i++) {
         FAKE_SET(fix->fs, append_status, codes[i]);
         start(fix, &p, STI_ACKS_LEADER);
         produce_wait(&p);

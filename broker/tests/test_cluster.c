@@ -1,4 +1,5 @@
 /* test_cluster.c -- a clustered node: its registration, its readiness, and the controller. */
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
@@ -1003,7 +1004,7 @@ static void test_an_unclean_election_passes_over_a_failed_replica(void **state)
     };
     (void)state;
 
-    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         struct fixture *fix = leaderless_new();
         assert_int_equal(fix_alter(fix, "t", -1, "unclean.leader.election.enable", "true"), STI_OK);
         lead(fix, true, 5);
@@ -1182,7 +1183,7 @@ static void test_an_operator_accepts_a_loss(void **state)
     };
     (void)state;
 
-    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         struct fixture *fix = leaderless_new();
         struct change_call c = {.call = {.struct_size = sizeof c.call,
                                          .operation = STI_CLUSTER_ELECT,
@@ -1317,7 +1318,7 @@ static void test_a_plan_leaves_the_thread_of_its_caller(void **state)
     struct fixture *fix = controller_new();
     (void)state;
 
-    for (size_t i = 0; i < sizeof operations / sizeof *operations; i++) {
+    for (size_t i = 0; i < countof(operations); i++) {
         struct change_call c = {.call = {.struct_size = sizeof c.call,
                                          .operation = operations[i],
                                          .flags = STI_CLUSTER_VALIDATE_ONLY,

@@ -1,4 +1,5 @@
 /* test_conditions.c -- conditional appends, and the topic setting append.mode. */
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -142,7 +143,7 @@ static void test_headers(void **state)
     assert_refused(SEND(.headers = {"2", "3"}), 0, "expected offset 2, but the log ends at 3");
     assert_refused(SEND(.headers = {"3", "4", "4"}), 2,
                    "t-0: record 2: expected offset 4 does not");
-    for (size_t i = 0; i < sizeof invalid / sizeof *invalid; i++) {
+    for (size_t i = 0; i < countof(invalid); i++) {
         assert_refused(SEND(.headers = {"3", invalid[i]}), 1, "needs the header");
     }
     assert_int_equal(SEND(.flags = STI_PRODUCE_CONDITIONAL, .expected = 3).status, STI_OK);

@@ -1,4 +1,5 @@
 /* test_diskspace.c -- a disk that fills up: the thresholds, and what each level refuses. */
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -171,7 +172,7 @@ static void test_steps_do_not_flap(void **state)
     fix_conf_defaults(&conf);
     broker_disk_limits(&conf.limits.disk, TOTAL, &limits);
 
-    for (size_t i = 0; i < sizeof walk / sizeof *walk; i++) {
+    for (size_t i = 0; i < countof(walk); i++) {
         level = broker_disk_next_level(level, walk[i].free, &limits);
         assert_int_equal(level, walk[i].level);
     }

@@ -18,6 +18,7 @@
  *
  * Restored snapshots and corrupt logs are not in the model: see test_elections.c.
  */
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -676,7 +677,7 @@ static const struct {
 /* The events of each node come first, then a comparison for each set of disks that are down, and
  * then a plan with the disk of each node down, and with none. */
 enum {
-    NODE_EVENTS = NODES * (sizeof node_events / sizeof *node_events),
+    NODE_EVENTS = NODES * countof(node_events),
     FIRST_PLAN = NODE_EVENTS + (1 << NODES),
     EVENTS = FIRST_PLAN + NODES + 1
 };

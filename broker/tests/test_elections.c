@@ -3,6 +3,7 @@
  * The tests use one partition. After each step, `state` gives its leader and its in-sync, eligible
  * and doubtful replicas: "1 isr 1,2 eligible 3 doubtful".
  */
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -1031,7 +1032,7 @@ static void test_each_replica_gets_a_turn_when_leaders_give_up(void **state_at)
     static const int32_t leaders[] = {2, 1, /* from level 7: */ 2, 3, 1};
     struct world *w = begin(state_at, 3, NULL, NULL);
 
-    for (size_t turn = 0; turn < sizeof leaders / sizeof *leaders; turn++) {
+    for (size_t turn = 0; turn < countof(leaders); turn++) {
         if (turn == 2) {
             finalize_synced_moves(w);
         }

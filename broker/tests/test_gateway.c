@@ -4,6 +4,7 @@
  * to this one as a peer call.
  */
 #include <limits.h>
+#include <stdcountof.h>
 
 #include "broker/clients/clients.h"
 #include "broker/cluster/cluster.h"
@@ -588,7 +589,7 @@ static void test_a_malformed_response_fails_its_records(void **state)
                 {{.status = STI_OK, .base_offset = INT64_MAX - INT32_MAX + 1}, "1=INTERNAL "}};
     (void)state;
 
-    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+    for (size_t i = 0; i < countof(rows); i++) {
         wire.forgery = &rows[i].response;
         PUBLISH(a, 1, "t", 0, NULL, 1);
         assert_events(a, 1, rows[i].events);
@@ -994,7 +995,7 @@ static void test_kinds_of_logins(void **state)
     SUBSCRIBE(a, 1, "t", 0, 0, 0);
     assert_events(a, 10, "writable +1 ");
 
-    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+    for (size_t i = 0; i < countof(rows); i++) {
         device_login(*state, b, rows[i].login);
         assert_events(b, CHECK_MS, rows[i].events);
         device_close(b);

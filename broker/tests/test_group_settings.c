@@ -1,6 +1,8 @@
 /* test_group_settings.c -- the settings of groups: values, storage, rights and limits. */
 #include "group_settings_fixture.h"
 
+#include <stdcountof.h>
+
 #define RESET     "share.auto.offset.reset"
 #define LOCK      "share.record.lock.duration.ms"
 #define SESSION   "share.session.timeout.ms"
@@ -117,7 +119,7 @@ static void test_durations(void **state)
                  {"-1", -1},        {"P99999999999999D", -1}};
     (void)state;
 
-    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         const char *values[GROUP_SETTING_COUNT] = {[GROUP_OFFSET_RESET] = shown};
         struct group_config config;
         (void)snprintf(shown, sizeof shown, "by_duration:%s", cases[i].text);
@@ -155,7 +157,7 @@ static void test_refusals(void **state)
     struct fixture *fix = *state;
 
     fix_start(fix);
-    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         settings_init(&last, &eve, "g", LOCK, "1s");
         last.entries[last.call.config_count++] =
             (struct sti_config_entry){cases[i][0], cases[i][1]};

@@ -1,5 +1,6 @@
 /* test_heartbeats.c -- members of KIP-848: their timeouts, and groups that also have other
  * members. */
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -60,7 +61,7 @@ static void the_operator_sets_the_session_timeout(void **state)
     struct reader r;
 
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
-    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+    for (size_t i = 0; i < countof(rows); i++) {
         fix->conf.groups.session_timeout_ms = rows[i][0];
         kafka_init(&r, "k");
         r.call.session_timeout_ms = 0;
@@ -558,7 +559,7 @@ static void regular_expressions_match_whole_names(void **state)
                                           {"a^b|a$b|(a*)*", "aa", "ab"}};
     (void)state;
 
-    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+    for (size_t i = 0; i < countof(rows); i++) {
         assert_int_equal(match(rows[i][0], rows[i][1]), 1);
         assert_int_equal(match(rows[i][0], rows[i][2]), 0);
     }
@@ -598,7 +599,7 @@ static void the_prefix_of_an_expression_starts_all_its_matches(void **state)
     char prefix[GROUP_PREFIX_SIZE];
     (void)state;
 
-    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+    for (size_t i = 0; i < countof(rows); i++) {
         assert_true(group_common_prefix(rows[i], 2, prefix));
         assert_string_equal(prefix, rows[i][2]);
     }

@@ -1,6 +1,7 @@
 /* test_identity.c -- logins through two identity providers, on a virtual clock. The instance `ldap`
  * has the user lea, and `file` has fay. Both also have bo, and only root is a local user. A password
  * is "right", and a token is the name of its user. */
+#include <stdcountof.h>
 #include <time.h>
 
 #include "broker/catalog/catalog.h"
@@ -287,7 +288,7 @@ static void test_a_provider_has_only_its_own_principals(void **state)
     const char *const names[] = {"", "*", "a\t10.0.0.1", memset(longest, 'x', sizeof longest - 1)};
     (void)state;
 
-    for (size_t i = 0; i < sizeof names / sizeof *names; i++) {
+    for (size_t i = 0; i < countof(names); i++) {
         ldap.name = names[i];
         assert_int_equal(log_in("lea", "right"), STI_E_UNAUTHENTICATED);
         assert_int_equal(present("bearer", "lea"), STI_E_UNAUTHENTICATED);
@@ -302,7 +303,7 @@ static void test_a_provider_has_only_its_own_principals(void **state)
     assert_int_equal(present("bearer", "lea"), STI_OK);
     assert_string_equal(principal, "Ldap:User:root");
 
-    for (size_t i = 0; i < sizeof types / sizeof *types; i++) {
+    for (size_t i = 0; i < countof(types); i++) {
         ldap.vtable.type = types[i];
         assert_int_equal(broker_identities_check(fix->self, auth.iface.caps, NULL), STI_E_CONFIG);
     }

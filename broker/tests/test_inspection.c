@@ -2,6 +2,7 @@
  *
  * Nodes 1 and 2 have the replicas of the topic "t". The broker runs on a virtual host.
  */
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
@@ -177,7 +178,7 @@ static void test_the_pause_of_a_partition_doubles_up_to_a_limit(void **state)
     (void)state;
 
     assert_true(is_checked_after(0, 0));
-    for (size_t i = 0; i < sizeof pauses_s / sizeof *pauses_s; i++) {
+    for (size_t i = 0; i < countof(pauses_s); i++) {
         assert_false(is_checked_after(0, pauses_s[i] - 1));
         assert_true(is_checked_after(0, 1));
     }
@@ -250,7 +251,7 @@ static void test_a_follower_names_the_corrupted_batch(void **state)
     static const int places[] = {IN_OFFSET, IN_LENGTH, IN_EPOCH, IN_MAGIC, IN_RECORDS};
     struct fixture *fix = *state;
 
-    for (unsigned i = 0; i < sizeof places / sizeof *places; i++) {
+    for (unsigned i = 0; i < countof(places); i++) {
         int64_t end = 2 * (int64_t)i;
         assert_int_not_equal(receive(fix, end, places[i]), STI_OK);
         assert_int_equal(test.offset, end + 1);

@@ -1,4 +1,5 @@
 /* test_listings.c -- a list of groups or of transactions is complete, or says that it is not. */
+#include <stdcountof.h>
 #include <string.h>
 #include <time.h>
 
@@ -66,7 +67,7 @@ static struct result list_transactions(struct fixture *fix, bool allow_partial)
 static const struct kind kinds[] = {{CATALOG_OFFSETS_TOPIC, list_groups},
                                     {CATALOG_TRANSACTIONS_TOPIC, list_transactions}};
 
-enum { KINDS = sizeof kinds / sizeof *kinds };
+enum { KINDS = countof(kinds) };
 
 /* Repeat a listing until it succeeds. */
 static struct result list_loaded(struct fixture *fix, const struct kind *kind, bool allow_partial)

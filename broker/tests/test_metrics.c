@@ -1,4 +1,5 @@
 /* test_metrics.c -- the stages of requests, slow requests, and per-topic metrics. */
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -20,7 +21,7 @@ static void test_stages_of_a_produce_call(void **state)
     fix_produce(fix, "t", 0, 3);
 
     static const char *const each[] = {"receive", "admit", "queue", "append", "ack", "answer"};
-    for (size_t i = 0; i < sizeof each / sizeof each[0]; i++) {
+    for (size_t i = 0; i < countof(each); i++) {
         assert_int_equal(stage(fix, "produce", each[i]), 1);
     }
 
@@ -155,7 +156,7 @@ static void test_a_slow_call_is_one_line(void **state)
                                         "append_ms=",
                                         "ack_ms=",
                                         "answer_ms="};
-    for (size_t i = 0; i < sizeof there / sizeof there[0]; i++) {
+    for (size_t i = 0; i < countof(there); i++) {
         if (strstr(line, there[i]) == NULL) {
             fail_msg("no %s in %s", there[i], line);
         }

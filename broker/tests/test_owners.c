@@ -1,4 +1,5 @@
 /* test_owners.c -- what limits a client that may change topics, but may not alter the cluster. */
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -410,7 +411,7 @@ static void test_settings(void **state)
                         "(broker.limit_topic_settings = true)");
     assert_int_equal(change(fix, make, &eve, "a", 1, "storage", "storage_mmap"), STI_OK);
 
-    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+    for (size_t i = 0; i < countof(rows); i++) {
         const char *key = rows[i][0];
         assert_int_equal(change(fix, alter, &eve, "a", -1, key, rows[i][1]),
                          STI_E_PERMISSION_DENIED);

@@ -5,6 +5,7 @@
  */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdint.h>
 #include <stdio.h>
@@ -894,7 +895,7 @@ static void test_a_repair_leaves_room_for_the_growth_of_its_copies(void **state)
     (void)state;
     static const char *const clusters[] = {"abcabc", "aaaa", "aaaaa"};
 
-    for (size_t i = 0; i < sizeof clusters / sizeof *clusters; i++) {
+    for (size_t i = 0; i < countof(clusters); i++) {
         for (int mb = 11; mb < 66; mb += 10) {
             begin(clusters[i]);
             create_topic(0, 4 * w.node_count, 3, NULL, mb);
@@ -972,7 +973,7 @@ static void test_a_move_ends_whichever_side_dies(void **state)
     (void)state;
     static const char *const lists[][2] = {{"01", "31"},   {"01", "34"},  {"012", "312"},
                                            {"012", "342"}, {"012", "01"}, {"01", "013"}};
-    enum { LISTS = sizeof lists / sizeof *lists, VICTIMS = 5, STEPS = 4 };
+    enum { LISTS = countof(lists), VICTIMS = 5, STEPS = 4 };
 
     for (unsigned run = 0; run < LISTS * VICTIMS * STEPS * 2; run++) {
         const char *const *list = lists[run % LISTS];

@@ -3,6 +3,7 @@
  * The linker sends the calls of the coordinator through this file, which can hold them or fail
  * them. Each test begins with the workers `a` and `b` on one empty partition.
  */
+#include <stdcountof.h>
 #include <string.h>
 
 #include "broker/queues/internal.h"
@@ -860,7 +861,7 @@ static void an_idle_session_repeats_no_load(void **state)
     static const int failures[] = {STI_E_NOT_FOUND, STI_E_UNAVAILABLE};
     put(1, 1);
 
-    for (size_t i = 0; i < sizeof failures / sizeof *failures; i++) {
+    for (size_t i = 0; i < countof(failures); i++) {
         seen.status = failures[i];
         TAKE(&a, 1, "");
         run_ms(3000);

@@ -1,5 +1,7 @@
 /* test_queue_members.c -- the workers of queue groups, their start offsets, and the kinds of
  * groups. */
+#include <stdcountof.h>
+
 #include "broker/partition/producers/producers.h"
 #include "broker/users/users.h"
 #include "queue_group_calls.h"
@@ -344,7 +346,7 @@ static const int changes[] = {STI_GROUP_COMMIT, STI_GROUP_RESET, STI_GROUP_DELET
 
 static void expect_of_changes(struct fixture *fix, int status)
 {
-    for (size_t i = 0; i < sizeof changes / sizeof *changes; i++) {
+    for (size_t i = 0; i < countof(changes); i++) {
         assert_int_equal(queue_call(fix, changes[i], 0), status);
     }
 }

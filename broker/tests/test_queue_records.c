@@ -1,5 +1,6 @@
 /* test_queue_records.c -- compares the state machine of a queue with a model that has one slot for
  * each offset. */
+#include <stdcountof.h>
 #include <string.h>
 
 #include "broker/queues/records.h"
@@ -293,7 +294,7 @@ static void random_histories_match_the_model(void **state)
         end = snapshot_at = stored_at = 0;
 
         for (step = 1; step < STEPS; step++) {
-            actions[pick(sizeof actions / sizeof actions[0])]();
+            actions[pick(countof(actions))]();
             compare();
         }
     }
@@ -309,7 +310,7 @@ static void malformed_acknowledgements_are_refused(void **state)
     (void)state;
 
     records = (struct queue_records){.end = 10};
-    for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
+    for (size_t i = 0; i < countof(bad); i++) {
         struct sti_queue_row row = {.acks = bad[i], .ack_count = 2};
         assert_int_equal(queue_records_acknowledge(&records, &row, 1, &config, 0, applied),
                          STI_E_INVALID_ARGUMENT);

@@ -1,5 +1,6 @@
 /* test_queue_store.c -- the stored state of queue groups: encoding, fencing, limits, other
  * nodes. */
+#include <stdcountof.h>
 #include <stdlib.h>
 
 #include "cluster_fixture.h"
@@ -144,7 +145,7 @@ static void an_invalid_state_is_refused(void **state)
         {4, 5, 0, 0}, {0, 0, 0, 0}, {7, 6, 0, 0}, {7, 12, 0, 0}};
     struct group_queue_store call = begin(fix, 1);
 
-    for (size_t i = 0; i < sizeof seconds / sizeof *seconds; i++) {
+    for (size_t i = 0; i < countof(seconds); i++) {
         const struct group_queue_range ranges[] = {some_ranges[0], seconds[i]};
         const struct group_queue_state bad = {.end = 12, .range_count = 2, .ranges = ranges};
         assert_int_equal(store(fix, &call, &bad), STI_E_INVALID_ARGUMENT);

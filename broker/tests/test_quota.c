@@ -1,5 +1,6 @@
 /* test_quota.c -- quotas: token buckets, the matching of rules, reloads, and the errors that
  * clients receive. */
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -680,7 +681,7 @@ static void test_kafkas_order(void **state)
         {QUOTA_PRINCIPAL, {600}, "User:u", false},    {QUOTA_CLIENT_ID, {500}, "*\tc", false},
         {QUOTA_CLIENT_ID, {400}, "*\t*", false},      {QUOTA_PRINCIPAL, {300}, "*", false},
         {QUOTA_CLIENT_ID, {200}, "c", true},          {QUOTA_CLIENT_ID, {100}, "*", true}};
-    enum { COUNT = sizeof order / sizeof order[0] };
+    enum { COUNT = countof(order) };
     const struct sti_request client = who("c", "User:u");
     struct bench *b = bench_new(0, NULL);
     (void)state;

@@ -3,6 +3,7 @@
  * This node is in rack "a", and node 2 in rack "b". Partition t-0 has the offsets 0 to 2, and the
  * high watermark 2.
  */
+#include <stdcountof.h>
 #include <stdlib.h>
 
 #include "broker/partition/partition.h"
@@ -158,7 +159,7 @@ static void test_a_leader_serves_without_a_suitable_follower(void **state)
     static const char *const racks[] = {NULL, "", "a", "c"};
     (void)state;
 
-    for (size_t i = 0; i < sizeof racks / sizeof *racks; i++) {
+    for (size_t i = 0; i < countof(racks); i++) {
         fetch(racks[i], 0);
         assert_row(STI_OK, -1, 2);
     }

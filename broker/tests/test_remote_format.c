@@ -2,6 +2,7 @@
  * content. */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 
 #include <cmocka.h>
@@ -99,7 +100,7 @@ static void test_a_folder_is_one_part_of_a_key(void **state)
     reset();
     assert_true(is_accepted());
 
-    for (size_t i = 0; i < sizeof names / sizeof names[0]; i++) {
+    for (size_t i = 0; i < countof(names); i++) {
         REFUSED(it.folder = names[i]);
     }
     REFUSED(it.head.taken = names[1]);

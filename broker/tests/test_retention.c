@@ -1,4 +1,5 @@
 /* test_retention.c -- retention by size and by age, clock jumps, and the resulting log start. */
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
@@ -382,7 +383,7 @@ static void test_delete_records(void **state)
         produce_at(fix, 1000);
     }
 
-    for (size_t i = 0; i < sizeof steps / sizeof steps[0]; i++) {
+    for (size_t i = 0; i < countof(steps); i++) {
         const struct sti_list_offsets_row *row =
             offsets_run(fix, fix->vt->delete_records, &o, "t", 0, steps[i].before);
         assert_int_equal(row->status, steps[i].status);

@@ -1,4 +1,5 @@
 /* test_settings.c -- every setting of a topic: default, override, refusal. */
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -139,7 +140,7 @@ static const struct row rows[] = {
      STI_E_INVALID_ARGUMENT},
 };
 
-enum { ROWS = sizeof rows / sizeof rows[0] };
+enum { ROWS = countof(rows) };
 
 static int setting_index(const struct topic_config_defaults *defaults, const char *key)
 {
@@ -334,7 +335,7 @@ static void test_flush_limits(void **state)
     (void)state;
 
     fix_conf_defaults(&conf);
-    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         const struct catalog_setting own[] = {{"flush.policy", cases[i].policy},
                                               {cases[i].key, cases[i].value}};
         const struct catalog_topic topic = {.replication = 1, .setting_count = 2, .settings = own};
@@ -361,7 +362,7 @@ static void test_flush_limits_keep_the_default(void **state)
     (void)state;
 
     fix_conf_defaults(&conf);
-    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         const struct catalog_topic topic = {
             .replication = 1, .setting_count = 1, .settings = &cases[i].own};
         struct topic_config values;

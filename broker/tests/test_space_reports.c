@@ -1,4 +1,5 @@
 /* test_space_reports.c -- the reports of disk and replica sizes, and the moves that need them. */
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -391,7 +392,7 @@ static void test_moves_that_do_not_fit_are_refused(void **state)
     set_report(fix, SECOND, 700000, 300000);
     set_report(fix, THIRD, 400000, NO_REPLICA);
 
-    for (size_t i = 0; i < sizeof calls / sizeof *calls; i++) {
+    for (size_t i = 0; i < countof(calls); i++) {
         assert_int_equal(change(fix, calls[i]), STI_E_PRECONDITION);
     }
     assert_non_null(strstr(last.call.err.msg, "node 3"));

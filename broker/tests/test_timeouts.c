@@ -1,4 +1,5 @@
 /* test_timeouts.c -- the timer wheel, with a clock and a timer that the test controls. */
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
@@ -109,7 +110,7 @@ static void test_expires_once_and_never_early(void **state)
     static const uint64_t in_us[] = {0,       1,       3999,     4000,      4001,     50000,
                                      4096000, 4100000, 12345678, 300000000, 40000000, 8192000};
 
-    enum { CALLS = sizeof in_us / sizeof in_us[0] };
+    enum { CALLS = countof(in_us) };
     struct broker_timeouts *p = timeouts_new();
     struct call calls[CALLS];
     (void)state;

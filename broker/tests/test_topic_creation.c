@@ -1,5 +1,6 @@
 /* test_topic_creation.c -- declared and automatically created topics, and the limits under
  * concurrent creations. */
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -116,7 +117,7 @@ static void test_declared_settings_are_only_raised(void **state)
     };
     (void)state;
 
-    for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
+    for (size_t i = 0; i < countof(rows); i++) {
         struct fixture *fix =
             restart_declared(rows[i].key, rows[i].value, &rows[i].declared, STI_OK);
         struct broker *broker = fix->self;

@@ -2,6 +2,7 @@
  * compaction, on the virtual clock. Compaction runs on storage_memory, which outlives a restart of
  * the broker.
  */
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -657,7 +658,7 @@ static void test_a_long_log_throttles_its_large_writers(void **state)
     backlog.broker = fix->self;
     fix->conf.partitions.coordinator_log_bytes_max = 200;
 
-    for (size_t i = 0; i < sizeof keys / sizeof *keys; i++) {
+    for (size_t i = 0; i < countof(keys); i++) {
         put(fix, keys[i]);
     }
 

@@ -1,4 +1,5 @@
 /* test_transaction_limits.c -- the rights of transactions, and what one user may hold and write. */
+#include <stdcountof.h>
 #include <stdio.h>
 #include <string.h>
 #include <time.h>
@@ -92,7 +93,7 @@ static void each_call_needs_its_right(void **state)
     broker->limits->auth.vtable = &guard.iface;
     broker->limits->has_auth = true;
 
-    for (size_t i = 0; i < sizeof needs / sizeof *needs; i++) {
+    for (size_t i = 0; i < countof(needs); i++) {
         deny(needs[i][1], needs[i][2]);
         assert_int_equal(call(fix, &eve, needs[i][0], 0), STI_E_PERMISSION_DENIED);
     }

@@ -7,6 +7,7 @@
  * the same IDs again. Leader epochs begin far above the old ones, so that a consumer that has read
  * lost records sees the divergence. Retention is off: the records may all be older than it allows.
  */
+#include <stdcountof.h>
 #include <stdlib.h>
 
 #include "broker/tiering/internal.h"
@@ -246,7 +247,7 @@ static bool is_kept(struct broker *broker, const Streamit__Internal__Setting *se
     static const char *const replaced[] = {"retention.ms",       "retention.bytes",
                                            CATALOG_TIERED,       CATALOG_DELETE_ON_DISABLE,
                                            CATALOG_COPY_DISABLE, "cleanup.policy"};
-    for (size_t i = 0; i < sizeof replaced / sizeof replaced[0]; i++) {
+    for (size_t i = 0; i < countof(replaced); i++) {
         if (strcmp(setting->key, replaced[i]) == 0) {
             return false;
         }

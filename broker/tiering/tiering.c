@@ -8,6 +8,7 @@
  * The controller also removes the objects of deleted topics. It forgets a topic when it has found
  * its folder empty twice, because a put of an old leader may arrive late.
  */
+#include <stdcountof.h>
 #include <stdlib.h>
 
 #include "broker/tiering/internal.h"
@@ -768,14 +769,14 @@ static void metrics_register(struct broker_tiering *tiering)
         {&m->store_up, "streamit_remote_store_up",
          "1 if the last probe of the object store has succeeded, else 0."}};
 
-    for (size_t i = 0; i < sizeof metrics / sizeof metrics[0]; i++) {
+    for (size_t i = 0; i < countof(metrics); i++) {
         int type =
             strstr(metrics[i].name, "_total") != NULL ? STI_METRIC_COUNTER : STI_METRIC_GAUGE;
         *metrics[i].metric =
             broker_metric(tiering->broker, type, metrics[i].name, NULL, metrics[i].help);
     }
 
-    for (size_t i = 0; i < sizeof operations / sizeof operations[0]; i++) {
+    for (size_t i = 0; i < countof(operations); i++) {
         m->requests[i] =
             broker_metric(tiering->broker, STI_METRIC_COUNTER, "streamit_remote_requests_total",
                           operations[i], "Requests to the object store.");

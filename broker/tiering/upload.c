@@ -8,6 +8,7 @@
  * The object is sent from the slices of storage, without a copy. Every batch is checked first,
  * because the replicas delete their copies afterwards.
  */
+#include <stdcountof.h>
 #include <stdlib.h>
 
 #include "broker/tiering/internal.h"
@@ -129,7 +130,7 @@ static void upload_end(struct tier_io *io)
                                       &upload->max_timestamps, &upload->crcs, &upload->aborted};
 
     slices_release(&upload->slices);
-    for (size_t i = 0; i < sizeof buffers / sizeof buffers[0]; i++) {
+    for (size_t i = 0; i < countof(buffers); i++) {
         free(buffers[i]->data);
     }
 

@@ -11,6 +11,7 @@
  * The pools count the applied topics, for the metrics and for a check before a proposal. The
  * check that decides is made when the command is applied (catalog/topic_limits.c).
  */
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -267,7 +268,7 @@ static const char *setting_refusal(const struct broker *broker,
         return is_default ? NULL : broker->defaults->storage;
     }
 
-    for (size_t i = 0; i < sizeof ranges / sizeof ranges[0]; i++) {
+    for (size_t i = 0; i < countof(ranges); i++) {
         if (strcmp(setting->key, ranges[i].key) == 0) {
             int64_t value = strtoll(setting->value, NULL, 10);
             bool allowed = value < 0 || (value >= ranges[i].min && value <= ranges[i].max);

@@ -11,6 +11,7 @@
  *
  * Cost. A collection locks each partition briefly. Appends and fetches do no extra work.
  */
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -174,7 +175,7 @@ static void sums_report(const struct sums *sums, size_t count,
         {STI_METRIC_GAUGE, offsetof(struct sums, offline), "streamit_topic_partitions_offline",
          "Partitions of a topic that take no appends"},
     };
-    for (size_t f = 0; f < sizeof families / sizeof families[0]; f++) {
+    for (size_t f = 0; f < countof(families); f++) {
         for (size_t i = 0; i < count; i++) {
             uint64_t value;
             memcpy(&value, (const char *)&sums[i] + families[f].at, sizeof value);

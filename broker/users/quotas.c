@@ -15,6 +15,7 @@
  */
 #include <inttypes.h>
 #include <math.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -148,7 +149,7 @@ static int quota_validate(struct broker *broker, const struct sti_quota *quota, 
                            QUOTA_NAME_MAX);
     }
 
-    for (size_t i = 0; i < sizeof rates / sizeof rates[0]; i++) {
+    for (size_t i = 0; i < countof(rates); i++) {
         if (!isfinite(rates[i]) ||
             (rates[i] < 0 && islessgreater(rates[i], (double)STI_QUOTA_KEEP))) {
             return sti_err_set(err, STI_E_INVALID_ARGUMENT,

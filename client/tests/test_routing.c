@@ -6,6 +6,7 @@
 #include <semaphore.h>
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -107,7 +108,7 @@ static void test_an_outdated_hint_does_not_hide_the_other_servers(void **state)
 
     struct client_coordinator coordinator = {.conn = former};
     struct client_conn *const expected[] = {former, outdated, former};
-    for (size_t i = 0; i < sizeof expected / sizeof *expected; i++) {
+    for (size_t i = 0; i < countof(expected); i++) {
         struct client_conn *conn = client_coordinator_conn(client, &coordinator);
         assert_ptr_equal(conn, expected[i]);
 

@@ -4,6 +4,7 @@
 #include <sched.h>
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -29,7 +30,7 @@ static void test_murmur2_is_kafkas(void **state)
                    {"abc", 479470107}};
     (void)state;
 
-    for (size_t i = 0; i < sizeof vectors / sizeof *vectors; i++) {
+    for (size_t i = 0; i < countof(vectors); i++) {
         assert_int_equal((int32_t)sti_murmur2(vectors[i].key, strlen(vectors[i].key)),
                          vectors[i].hash);
     }
@@ -601,11 +602,11 @@ static void test_large_batches_share_huge_pages(void **state)
 {
     static const uint8_t value[BLOCK_BYTES + 1];
     static const size_t lens[] = {BLOCK_BYTES / 2, BLOCK_BYTES / 2, 1, sizeof value, 1};
-    const uint8_t *blocks[sizeof lens / sizeof *lens];
+    const uint8_t *blocks[countof(lens)];
     struct backlog *b = *state;
 
     b->producer.config.window_bytes = 8 * (uint64_t)BLOCK_BYTES;
-    for (size_t i = 0; i < sizeof lens / sizeof *lens; i++) {
+    for (size_t i = 0; i < countof(lens); i++) {
         struct sti_producer_record record = {
             .value = value, .value_len = lens[i], .flags = STI_SEND_NO_WAIT};
         assert_int_equal(sti_producer_send(&b->topic, &record, NULL), STI_OK);

@@ -9,6 +9,7 @@
 #include <libgen.h>
 #include <limits.h>
 #include <link.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
@@ -110,7 +111,7 @@ static int check_identity(const struct sti_plugin *desc, bool *optional, struct 
 
     const char *const texts[] = {desc->version, desc->license, desc->summary};
     static const char *const names[] = {"version", "license", "summary"};
-    for (size_t i = 0; i < sizeof texts / sizeof texts[0]; i++) {
+    for (size_t i = 0; i < countof(texts); i++) {
         if (texts[i] == NULL || texts[i][0] == '\0') {
             return sti_err_set(err, STI_E_PLUGIN_REFUSED, "%s is %s, expected a text: fill it in",
                                names[i], texts[i] == NULL ? "null" : "empty");

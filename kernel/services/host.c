@@ -3,6 +3,7 @@
 
 #include <errno.h>
 #include <inttypes.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/random.h>
@@ -204,7 +205,7 @@ static void visit_own(struct kernel_services *s, const struct sti_metrics_visito
          (double)kernel_metrics_refused(s->metrics)},
     };
 
-    for (size_t i = 0; i < sizeof metrics / sizeof metrics[0]; i++) {
+    for (size_t i = 0; i < countof(metrics); i++) {
         visitor->value(arg, metrics[i].type, metrics[i].name, metrics[i].labels, metrics[i].help,
                        metrics[i].value);
     }

@@ -9,6 +9,7 @@
 #include <pthread.h>
 #include <signal.h>
 #include <stdatomic.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
@@ -447,7 +448,7 @@ static json_t *build(struct kernel_log *log, int level, const char *component, c
 static char *render_text(json_t *line)
 {
     static const char *const head[] = {"time", "level", "component", "event", "message"};
-    enum { HEAD_FIELDS = sizeof head / sizeof *head };
+    enum { HEAD_FIELDS = countof(head) };
     const char *part[HEAD_FIELDS];
 
     for (size_t i = 0; i < HEAD_FIELDS; i++) {

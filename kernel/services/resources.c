@@ -3,6 +3,7 @@
 #include "kernel/services/resources.h"
 
 #include <inttypes.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -216,7 +217,7 @@ void kernel_resources_visit_metrics(struct kernel_resources *all,
     struct sample *samples = measure_all(all, &count);
 
     /* Families are the outer loop, so that the values of each reach the exporter together. */
-    for (size_t f = 0; f < sizeof families / sizeof families[0]; f++) {
+    for (size_t f = 0; f < countof(families); f++) {
         bool named = families[f].at == AT(top_used);
         for (size_t i = 0; i < count; i++) {
             char labels[320];

@@ -3,6 +3,7 @@
 
 #include <limits.h>
 #include <stdbool.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -81,7 +82,7 @@ uint64_t cgroup_cpu_limit(void)
     static const char *const hierarchies[] = {":cpu:", ":cpu,", ",cpu:"};
 
     uint64_t limit = cgroup_limit("cpu.max");
-    for (size_t i = 0; limit == UINT64_MAX && i < sizeof hierarchies / sizeof *hierarchies; i++) {
+    for (size_t i = 0; limit == UINT64_MAX && i < countof(hierarchies); i++) {
         limit = own_limit(hierarchies[i], "/sys/fs/cgroup/cpu", v1_quota);
     }
     return limit;

@@ -6,6 +6,7 @@
 #include <inttypes.h>
 #include <linux/magic.h>
 #include <stdbool.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -142,7 +143,7 @@ void system_limits_check(const struct system_limits *m, system_limits_visit *vis
     char text[128];
     const char *detail = NULL, *disk = disk_condition(m->disk_type, &detail);
 
-    for (size_t i = 0; i < sizeof checks / sizeof checks[0]; i++) {
+    for (size_t i = 0; i < countof(checks); i++) {
         if (checks[i].bad) {
             (void)snprintf(text, sizeof text, "%s %" PRIu64 " %s", checks[i].what, checks[i].value,
                            checks[i].unit);

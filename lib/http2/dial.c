@@ -1,4 +1,5 @@
 /* dial.c -- starts a call to another node, on a connection of its own. */
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -21,7 +22,7 @@ static struct dial_request *request_new(const struct h2_dial *dial)
         {"content-type", "application/grpc", 16},
     };
 
-    enum { FIRST = sizeof first / sizeof *first };
+    enum { FIRST = countof(first) };
     size_t count = FIRST + dial->header_count, size = 0;
     for (size_t i = 0; i < count; i++) {
         size += h2_field_size(i < FIRST ? &first[i] : &dial->headers[i - FIRST]);

@@ -7,6 +7,7 @@
  * The user's callbacks may run inside these callbacks. Their requests are posted to the loop, so
  * nghttp2 is never reentered.
  */
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -251,7 +252,7 @@ int h2_session_new(struct conn *conn)
          conn->base.dialed ? 0 : h2->conf.calls_per_connection_max},
         {SETTINGS_URGENT, 1}, /* must be last */
     };
-    size_t count = sizeof settings / sizeof *settings - (conn->base.urgent ? 0 : 1);
+    size_t count = countof(settings) - (conn->base.urgent ? 0 : 1);
 
     int rc = conn->base.dialed
                  ? nghttp2_session_client_new2(&conn->session, h2->callbacks, conn, h2->option)

@@ -6,6 +6,7 @@
  */
 #include "expression.h"
 
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -224,7 +225,7 @@ static const struct jnode *branch_of(const struct jnode *json)
     if (json->kind != JNODE_OBJECT || json->count != 1) {
         return NULL;
     }
-    for (size_t i = 0; i < sizeof names / sizeof *names; i++) {
+    for (size_t i = 0; i < countof(names); i++) {
         if (equals(json[1].text, json[1].len, names[i])) {
             return json + 2;
         }

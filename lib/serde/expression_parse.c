@@ -8,6 +8,7 @@
  */
 #include "expression.h"
 
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <strings.h>
@@ -46,7 +47,7 @@ static bool check_quote(struct parser *parser)
 {
     static const char *const quotes[] = {"“", "”", "„", "‘", "’", "‚", "«", "»"};
 
-    for (size_t i = 0; i < sizeof quotes / sizeof *quotes; i++) {
+    for (size_t i = 0; i < countof(quotes); i++) {
         if (strncmp(parser->at, quotes[i], strlen(quotes[i])) == 0) {
             return fail(parser, "straight double quotes");
         }
@@ -298,7 +299,7 @@ static bool parse_operator(struct parser *parser, struct expression *node, bool 
     };
 
     parser->at = after_spaces(parser->at);
-    for (size_t i = 0; i < sizeof operators / sizeof *operators; i++) {
+    for (size_t i = 0; i < countof(operators); i++) {
         size_t len = strlen(operators[i].sign);
         if (strncmp(parser->at, operators[i].sign, len) == 0) {
             node->kind = operators[i].kind;

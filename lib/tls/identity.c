@@ -5,6 +5,7 @@
  * address may change and several nodes may share one. A name that is listed as "*=NAME" proves
  * only that its holder is a node, for pods that all mount the same certificate.
  */
+#include <stdcountof.h>
 #include <string.h>
 
 #include "tls_internal.h"
@@ -171,7 +172,7 @@ static const char *status_text(unsigned status)
         {GNUTLS_CERT_INSECURE_ALGORITHM, "has a weak key or signature"},
         {GNUTLS_CERT_PURPOSE_MISMATCH, "lacks the extended key usage clientAuth"}};
 
-    for (size_t i = 0; i < sizeof reasons / sizeof *reasons; i++) {
+    for (size_t i = 0; i < countof(reasons); i++) {
         if ((status & reasons[i].bits) != 0) {
             return reasons[i].text;
         }

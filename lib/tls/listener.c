@@ -5,6 +5,7 @@
  * because the certificate and the key are rarely replaced in one step. Rejected files are retried
  * at each check, since a certificate may become valid, but each error is logged only once.
  */
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
@@ -318,7 +319,7 @@ static void warn_of_unused_options(const struct sti_host *host, const struct tls
                    {"tls_client_certificate", conf->client_certificate != TLS_OFF},
                    {"tls_node_names", conf->node_names.count > 0}};
 
-    for (size_t i = 0; i < sizeof options / sizeof options[0]; i++) {
+    for (size_t i = 0; i < countof(options); i++) {
         if (options[i].is_set) {
             char name[128];
             (void)snprintf(name, sizeof name, "plugins.%s.%s", host->instance, options[i].key);

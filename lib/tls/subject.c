@@ -5,6 +5,7 @@
  * text, a deny rule that was copied from Kafka could miss its certificate.
  */
 #include <limits.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -59,7 +60,7 @@ static const char *keyword_of(const char *oid)
                                               {"0.9.2342.19200300.100.1.1", "UID"},
                                               {"0.9.2342.19200300.100.1.25", "DC"}};
 
-    for (size_t i = 0; i < sizeof keywords / sizeof *keywords; i++) {
+    for (size_t i = 0; i < countof(keywords); i++) {
         if (strcmp(keywords[i][0], oid) == 0) {
             return keywords[i][1];
         }

@@ -4,6 +4,8 @@
  * Kafka's API stores it with a warning instead, because Kafka stores it too and also ignores it.
  * A rule that only waits for a user, a provider or an option is stored with a warning.
  */
+#include <stdcountof.h>
+
 #include "auth_acl.h"
 #include "lib/base/no_effect.h"
 #include "lib/base/principal.h"
@@ -25,7 +27,7 @@ static bool has_known_type(const char *attribute)
     static const char *const keywords[] = {
         "CN=", "C=", "L=", "ST=", "STREET=", "O=", "OU=", "UID=", "DC="};
 
-    for (size_t i = 0; i < sizeof keywords / sizeof keywords[0]; i++) {
+    for (size_t i = 0; i < countof(keywords); i++) {
         if (strncmp(attribute, keywords[i], strlen(keywords[i])) == 0) {
             return true;
         }
@@ -141,7 +143,7 @@ static struct no_effect effect_of(const struct acl_job *job, const struct acl_ru
                                       host != NULL ? host_effect(host) : (struct no_effect){0}};
     struct no_effect worst = {0};
 
-    for (size_t i = 0; i < sizeof parts / sizeof parts[0]; i++) {
+    for (size_t i = 0; i < countof(parts); i++) {
         if (worst.reason == NULL || (parts[i].is_mistake && !worst.is_mistake)) {
             worst = parts[i];
         }

@@ -20,6 +20,7 @@
 #include "assign.h"
 
 #include <stdbool.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 
 #include "streamit/minmax.h"
@@ -336,10 +337,7 @@ int cst_assign(void *self, const struct sti_assignment_input *input, uint32_t *a
                                     &w.member_seen, &w.found, &w.moves_to};
     uint32_t **const by_topic[] = {&w.partition_at, &w.topic_seen, &w.subscribers, &w.unassigned};
 
-    enum {
-        BY_MEMBER = sizeof by_member / sizeof by_member[0],
-        BY_TOPIC = sizeof by_topic / sizeof by_topic[0]
-    };
+    enum { BY_MEMBER = countof(by_member), BY_TOPIC = countof(by_topic) };
 
     /* All arrays share one block. The extra item keeps an empty input from getting NULL. */
     uint32_t *memory =

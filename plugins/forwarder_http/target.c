@@ -5,6 +5,7 @@
 #include <openssl/core_names.h>
 #include <openssl/err.h>
 #include <openssl/pem.h>
+#include <stdcountof.h>
 #include <strings.h>
 
 #include "streamit/alloc.h"
@@ -144,7 +145,7 @@ static bool is_reserved(const char *name, size_t len)
                                         "content-type",   "connection",        "upgrade",
                                         "expect"};
 
-    for (size_t i = 0; i < sizeof names / sizeof names[0]; i++) {
+    for (size_t i = 0; i < countof(names); i++) {
         if (hook_is_named(name, len, names[i])) {
             return true;
         }

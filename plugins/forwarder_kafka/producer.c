@@ -18,6 +18,7 @@
  */
 #include <librdkafka/rdkafka.h>
 #include <signal.h>
+#include <stdcountof.h>
 #include <sys/socket.h>
 #include <time.h>
 
@@ -380,8 +381,7 @@ static rd_kafka_resp_err_t produce(struct fwd_producer *producer, struct fwd_fli
         {RD_KAFKA_VTYPE_TIMESTAMP, {.i64 = record->timestamp == 0 ? 1 : record->timestamp}},
         {RD_KAFKA_VTYPE_HEADERS, {.headers = headers}},
         {RD_KAFKA_VTYPE_OPAQUE, {.ptr = flight}}};
-    rd_kafka_error_t *error =
-        rd_kafka_produceva(producer->client, fields, sizeof fields / sizeof fields[0]);
+    rd_kafka_error_t *error = rd_kafka_produceva(producer->client, fields, countof(fields));
     if (error == NULL) {
         return RD_KAFKA_RESP_ERR_NO_ERROR;
     }

@@ -5,6 +5,7 @@
  * of this file shows a part of a line that may be a secret.
  */
 #include <librdkafka/rdkafka.h>
+#include <stdcountof.h>
 
 #include "forwarder.h"
 #include "property.h"
@@ -57,7 +58,7 @@ static bool starts_with(const char *text, const char *prefix)
 
 static bool is_allowed(const char *key)
 {
-    for (size_t i = 0; i < sizeof allowed / sizeof allowed[0]; i++) {
+    for (size_t i = 0; i < countof(allowed); i++) {
         bool is_prefix = allowed[i][strlen(allowed[i]) - 1] == '.';
         if (is_prefix ? starts_with(key, allowed[i]) : strcmp(key, allowed[i]) == 0) {
             return true;

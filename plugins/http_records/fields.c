@@ -4,6 +4,7 @@
  * attributes of a CloudEvent are read by its HTTP binding, section 3.1.3, and named by its Kafka
  * binding, section 3.2.3.
  */
+#include <stdcountof.h>
 #include <strings.h>
 
 #include "post.h"
@@ -233,7 +234,7 @@ bool records_fields_read(struct records_post *post)
 int records_fields_check(const struct records_conf *conf, struct sti_err *err)
 {
     static const char *const withheld[] = {"authorization", "content-type", "content-encoding"};
-    static const struct sti_option_strings list = {sizeof withheld / sizeof *withheld, withheld};
+    static const struct sti_option_strings list = {countof(withheld), withheld};
     static const char token[] = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789"
                                 "!#$%&'+-.^_`|~";
 

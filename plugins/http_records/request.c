@@ -1,4 +1,5 @@
 /* request.c -- reads the media types and the query of a request. */
+#include <stdcountof.h>
 #include <strings.h>
 
 #include "records.h"
@@ -52,7 +53,7 @@ enum records_format records_format_of(const char *content_type)
                  {"application/x-jsonlines", RECORDS_LINES}};
 
     struct records_span type = media_type(content_type != NULL ? content_type : "");
-    for (size_t i = 0; i < sizeof types / sizeof *types; i++) {
+    for (size_t i = 0; i < countof(types); i++) {
         if (type_is(type, types[i].name)) {
             return types[i].format;
         }
@@ -99,7 +100,7 @@ static int type_quality(const char *accept, const char *type)
 {
     const char *const ranges[] = {type, "application/*", "*/*"};
 
-    for (size_t i = 0; i < sizeof ranges / sizeof *ranges; i++) {
+    for (size_t i = 0; i < countof(ranges); i++) {
         for (const char *at = accept; *at != '\0'; at += strcspn(at, ",")) {
             at += *at == ',';
             if (type_is(media_type(at), ranges[i])) {

@@ -1,6 +1,7 @@
 /* pages.c -- builds /metrics, /live, /ready, /in-sync, /version and the files of the console. */
 #include "pages.h"
 
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -188,7 +189,7 @@ bool prom_page_is_private(const char *path)
 /* Return the route of a path, or NULL. The console's files exist only with PROM_CONSOLE. */
 static const struct route *find_route(const char *path, unsigned flags)
 {
-    for (size_t i = 0; i < sizeof routes / sizeof routes[0]; i++) {
+    for (size_t i = 0; i < countof(routes); i++) {
         bool enabled = routes[i].text == NULL || (flags & PROM_CONSOLE) != 0;
         if (enabled && strcmp(path, routes[i].path) == 0) {
             return &routes[i];

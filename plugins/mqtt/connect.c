@@ -7,6 +7,7 @@
  * connection of another. Between nodes, only stored sessions do that: see resume.c.
  */
 #include <assert.h>
+#include <stdcountof.h>
 
 #include "session.h"
 #include "streamit/minmax.h"
@@ -94,7 +95,7 @@ static void put_limits(struct writer *out, const struct session *session)
         {.id = MAXIMUM_PACKET_SIZE, .number = (uint32_t)session->conn->max_message_bytes},
         {.id = SHARED_SUBSCRIPTION_AVAILABLE, .number = 0}};
 
-    for (size_t i = 0; i < sizeof limits / sizeof *limits; i++) {
+    for (size_t i = 0; i < countof(limits); i++) {
         mqtt_put_property(out, &limits[i]);
     }
     if (session->has_assigned_id) {
@@ -210,7 +211,7 @@ static struct will *will_copy(const struct message *from)
     will->delay_s = delay.number;
 
     will->message = *from;
-    for (size_t i = 0; i < sizeof parts / sizeof *parts; i++) {
+    for (size_t i = 0; i < countof(parts); i++) {
         parts[i]->data = memcpy(at, parts[i]->data, parts[i]->len);
         at += parts[i]->len;
     }

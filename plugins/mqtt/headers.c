@@ -2,6 +2,7 @@
 #include "headers.h"
 
 #include <inttypes.h>
+#include <stdcountof.h>
 
 #include "names.h"
 
@@ -20,7 +21,7 @@ enum { NO_PROPERTY = 0 };
 /* The property that a header stands for. */
 static uint8_t property_of(struct bytes name)
 {
-    for (size_t id = 0; id < sizeof header_names / sizeof *header_names; id++) {
+    for (size_t id = 0; id < countof(header_names); id++) {
         if (header_names[id] != NULL && bytes_equal(name, bytes_of(header_names[id]))) {
             return (uint8_t)id;
         }

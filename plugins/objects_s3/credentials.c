@@ -3,6 +3,7 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 
 #include "streamit/engine.h"
@@ -95,7 +96,7 @@ int s3_credentials_from_environment(struct s3_credentials *out, struct sti_err *
                      {"AWS_SECRET_ACCESS_KEY", out->secret, sizeof out->secret},
                      {"AWS_SESSION_TOKEN", out->token, sizeof out->token}};
 
-    for (size_t i = 0; i < sizeof variables / sizeof *variables; i++) {
+    for (size_t i = 0; i < countof(variables); i++) {
         const char *flaw =
             s3_value_copy(variables[i].to, variables[i].size, s3_variable(variables[i].name, ""));
         if (flaw != NULL) {

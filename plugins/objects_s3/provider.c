@@ -12,6 +12,7 @@
 
 #include <arpa/inet.h>
 #include <jansson.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <strings.h>
 #include <time.h>
@@ -447,7 +448,7 @@ static const char *take_sts_error(void *advice, const char *name, const char *te
         {"IDP", "the identity provider is down, or has rejected the token"},
         {"ValidationError", "AWS_ROLE_ARN or AWS_ROLE_SESSION_NAME is not valid"}};
 
-    for (size_t i = 0; i < sizeof advice_by_code / sizeof *advice_by_code; i++) {
+    for (size_t i = 0; i < countof(advice_by_code); i++) {
         if (strcmp(name, "Code") == 0 &&
             strncmp(text, advice_by_code[i][0], strlen(advice_by_code[i][0])) == 0) {
             *(const char **)advice = advice_by_code[i][1];

@@ -11,6 +11,7 @@
 #include "store.h"
 
 #include <stdatomic.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 
 #include "lib/base/xalloc.h"
@@ -328,7 +329,7 @@ static void drop_transfers(struct s3_store *store, bool all)
     struct list *lists[] = {&store->waiting, &store->hashing, &store->delayed, &store->running};
     struct sti_err err;
 
-    for (size_t i = 0; i < sizeof lists / sizeof *lists; i++) {
+    for (size_t i = 0; i < countof(lists); i++) {
         LIST_FOR_EACH_SAFE (transfer, lists[i], struct transfer, node) {
             const struct object_job *job = transfer->request.job;
             if (all || (job != NULL && object_job_is_aborted(job))) {

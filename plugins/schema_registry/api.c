@@ -6,6 +6,7 @@
  * the tests of clients match them. */
 #include <errno.h>
 #include <inttypes.h>
+#include <stdcountof.h>
 #include <strings.h>
 
 #include "registry.h"
@@ -385,7 +386,7 @@ static bool route_find(struct sr_request *request)
     const struct sti_http_request *http = request->http;
     struct sti_string methods = {0};
 
-    for (size_t i = 0; i < sizeof routes / sizeof routes[0] && request->route == NULL; i++) {
+    for (size_t i = 0; i < countof(routes) && request->route == NULL; i++) {
         if (!sti_http_path_is(http, routes[i].path)) {
             continue;
         }

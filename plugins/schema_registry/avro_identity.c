@@ -10,6 +10,8 @@
  */
 #include "avro_identity.h"
 
+#include <stdcountof.h>
+
 #include "json_text.h"
 
 struct definition {
@@ -68,8 +70,7 @@ static bool is_primitive(const char *name)
 {
     static const char *const names[] = {"boolean", "bytes", "double", "float",
                                         "int",     "long",  "null",   "string"};
-    return bsearch(&name, names, sizeof names / sizeof *names, sizeof *names, sr_string_order) !=
-           NULL;
+    return bsearch(&name, names, countof(names), sizeof *names, sr_string_order) != NULL;
 }
 
 /* Like the parser, this also finds a type without a namespace from inside of one. */

@@ -3,6 +3,7 @@
  * Besides those of the specification, it finds the decimals of Kafka Connect and Debezium. Their
  * converters mark a type with "connect.name", and write its parameters as strings.
  */
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -35,7 +36,7 @@ static const struct {
     {"big-decimal", AVRO_BIG_DECIMAL, AVRO_BYTES, 0},
 };
 
-enum { LOGICAL_TYPE_COUNT = sizeof logical_types / sizeof *logical_types };
+enum { LOGICAL_TYPE_COUNT = countof(logical_types) };
 
 const char *avro_logical_name(enum avro_logical logical)
 {

@@ -9,6 +9,7 @@
  * Many schemas in use have one, such as a string with the default null.
  */
 #include <errno.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <strings.h>
@@ -119,7 +120,7 @@ static size_t put_properties(struct parser *parser, const json_t *json, const ch
 
 static const struct avro_type *find_primitive(const char *name)
 {
-    for (size_t i = 0; i < sizeof primitives / sizeof *primitives; i++) {
+    for (size_t i = 0; i < countof(primitives); i++) {
         if (strcmp(primitives[i].full_name, name) == 0) {
             return &primitives[i];
         }

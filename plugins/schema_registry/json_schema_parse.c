@@ -9,6 +9,7 @@
  * anchor. The second gives each $ref its target. A $ref is never expanded, so recursive schemas
  * become cycles.
  */
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -302,7 +303,7 @@ static bool has_applicators(const json_t *json)
         "$ref",  "$dynamicRef", "$recursiveRef", "allOf",        "anyOf",
         "oneOf", "if",          "contains",      "dependencies", "dependentSchemas"};
 
-    for (size_t i = 0; i < sizeof keywords / sizeof *keywords; i++) {
+    for (size_t i = 0; i < countof(keywords); i++) {
         if (json_object_get(json, keywords[i]) != NULL) {
             return true;
         }
@@ -447,7 +448,7 @@ static unsigned parse_type_name(struct object *object, const json_t *json)
                  {"object", JSC_OBJECT}};
     const char *name = sr_json_name(json);
 
-    for (size_t i = 0; name != NULL && i < sizeof names / sizeof *names; i++) {
+    for (size_t i = 0; name != NULL && i < countof(names); i++) {
         if (strcmp(names[i].name, name) == 0) {
             return names[i].types;
         }
@@ -730,7 +731,7 @@ static void parse_identifiers(struct object *object)
         add_resource(object->parser, base, "", object->json, *scope);
     }
 
-    for (size_t i = 0; i < sizeof anchors / sizeof *anchors; i++) {
+    for (size_t i = 0; i < countof(anchors); i++) {
         if (anchors[i] != NULL && anchors[i][0] != '\0') {
             add_resource(object->parser, scope->base, anchors[i], object->json, *scope);
         }
@@ -744,7 +745,7 @@ static void parse_inactive(struct object *object)
     static const char *const keywords[] = {"then", "else", "additionalItems", "contentSchema"};
 
     object->scope.lenient = true;
-    for (size_t i = 0; i < sizeof keywords / sizeof *keywords; i++) {
+    for (size_t i = 0; i < countof(keywords); i++) {
         get_schema(object, keywords[i], NULL);
     }
 }

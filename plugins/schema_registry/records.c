@@ -20,6 +20,7 @@
  * Compaction compares the bytes of keys, and registries differ in the order of the members. So a
  * record that replaces another one repeats its key exactly.
  */
+#include <stdcountof.h>
 #include <strings.h>
 
 #include "state.h"
@@ -54,17 +55,17 @@ static int name_find(const char *const *names, size_t count, const char *name)
 
 int sr_level_parse(const char *name)
 {
-    return name_find(levels, sizeof levels / sizeof levels[0], name);
+    return name_find(levels, countof(levels), name);
 }
 
 int sr_mode_parse(const char *name)
 {
-    return name_find(modes, sizeof modes / sizeof modes[0], name);
+    return name_find(modes, countof(modes), name);
 }
 
 int sr_policy_parse(const char *name)
 {
-    return name_find(policies, sizeof policies / sizeof policies[0], name);
+    return name_find(policies, countof(policies), name);
 }
 
 const char *sr_policy_name(int policy)
@@ -291,7 +292,7 @@ static char *unknown_members(json_t *value, const char *const *known)
     for (void *at = json_object_iter(value); at != NULL; at = json_object_iter_next(value, at)) {
         const char *name = json_object_iter_key(at);
         bool skip = json_is_null(json_object_iter_value(at));
-        for (size_t i = 0; i < sizeof common / sizeof common[0]; i++) {
+        for (size_t i = 0; i < countof(common); i++) {
             skip |= strcmp(name, common[i]) == 0;
         }
         for (size_t i = 0; known[i] != NULL; i++) {

@@ -6,6 +6,8 @@
  */
 #include "registry.h"
 
+#include <stdcountof.h>
+
 /* ---- finding the schema --------------------------------------------------------------------- */
 
 /* The first subject that a schema of the plan references, and that the client may not see; or NULL.
@@ -85,7 +87,7 @@ static void spelling_remember(struct sr_entry *entry, uint64_t spelling)
 static bool is_spelled(const struct sr_entry *entry, const struct sr_entry *schema,
                        uint64_t spelling)
 {
-    for (size_t i = 0; i < sizeof entry->spellings / sizeof entry->spellings[0]; i++) {
+    for (size_t i = 0; i < countof(entry->spellings); i++) {
         if (entry->spellings[i] == spelling) {
             return true;
         }

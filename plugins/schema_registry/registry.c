@@ -3,6 +3,8 @@
  * and run their step again when they are next. So they hold no plan and no record meanwhile. */
 #include "registry.h"
 
+#include <stdcountof.h>
+
 /* ---- queues --------------------------------------------------------------------------------- */
 
 static void queue_push(struct sr_queue *queue, struct sr_request *request)
@@ -288,7 +290,7 @@ static bool wind_down(struct sr_registry *registry, struct sr_queue *arrivals, b
         registry->appending = NULL;
     }
 
-    for (size_t i = 0; i < sizeof queues / sizeof queues[0]; i++) {
+    for (size_t i = 0; i < countof(queues); i++) {
         while (queues[i]->first != NULL) {
             request_give_up(queue_pop(queues[i]), SR_UNAVAILABLE, "the registry is stopping",
                             "try again, or use another node");

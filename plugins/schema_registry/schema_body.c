@@ -1,4 +1,6 @@
 /* schema_body.c -- reads the body of a request that brings a schema. */
+#include <stdcountof.h>
+
 #include "registry.h"
 #include "streamit/text.h"
 
@@ -60,7 +62,7 @@ static bool contract_read(struct sr_request *request, const json_t *body)
     struct sti_err err;
 
     /* If a rule that encrypts a field were dropped, clients would send that field in clear. */
-    for (size_t i = 0; i < sizeof unsupported / sizeof unsupported[0]; i++) {
+    for (size_t i = 0; i < countof(unsupported); i++) {
         if (!sr_is_empty(json_object_get(body, unsupported[i]))) {
             (void)sr_reject(
                 request, SR_INVALID_SCHEMA,

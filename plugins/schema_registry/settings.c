@@ -2,6 +2,8 @@
  * /next-id. */
 #include "registry.h"
 
+#include <stdcountof.h>
+
 static enum sr_kind kind_of(const struct sr_request *request)
 {
     return strncmp(request->route->path, "/mode", 5) == 0 ? SR_MODE : SR_CONFIG;
@@ -104,7 +106,7 @@ bool sr_read_config(struct sr_request *request, const json_t *body)
     const json_t *policy = json_object_get(body, "compatibilityPolicy");
     struct sr_setting *setting = &request->setting;
 
-    for (size_t i = 0; i < sizeof unsupported / sizeof unsupported[0]; i++) {
+    for (size_t i = 0; i < countof(unsupported); i++) {
         const json_t *value = json_object_get(body, unsupported[i]);
         if (!sr_is_empty(value) && !json_is_false(value) &&
             !sr_equal(json_string_value(value), "")) {

@@ -1,6 +1,8 @@
 /* state.c -- the indexes of the state, and the accounting of its memory. See state.h. */
 #include "state.h"
 
+#include <stdcountof.h>
+
 enum { ALLOCATION_BYTES = 24 }; /* what malloc and an index add to an object */
 
 static const struct sr_format *const formats[] = {&sr_avro, &sr_json_schema, &sr_protobuf};
@@ -128,7 +130,7 @@ struct sr_entry *sr_entry_new(const char *type, const char *text, size_t text_le
     entry->descriptor = sr_strdup(descriptor);
     entry->holders = 1;
 
-    for (size_t i = 0; i < sizeof formats / sizeof formats[0]; i++) {
+    for (size_t i = 0; i < countof(formats); i++) {
         if (strcmp(type, formats[i]->name) == 0) {
             entry->format = formats[i];
         }

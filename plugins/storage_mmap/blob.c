@@ -1,6 +1,7 @@
 /* blob.c -- stores the broker's small files (blobs) next to the log. Each is replaced atomically.
  */
 #include <errno.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -31,13 +32,13 @@ static bool name_ok(const char *name)
         return false;
     }
 
-    for (size_t i = 0; i < sizeof taken / sizeof *taken; i++) {
+    for (size_t i = 0; i < countof(taken); i++) {
         if (strcmp(name, taken[i]) == 0) {
             return false;
         }
     }
 
-    for (size_t i = 0; i < sizeof suffixes / sizeof *suffixes; i++) {
+    for (size_t i = 0; i < countof(suffixes); i++) {
         if (ends_with(name, suffixes[i])) {
             return false;
         }

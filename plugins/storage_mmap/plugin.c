@@ -1,4 +1,5 @@
 /* plugin.c -- the descriptor, options, metrics and lifecycle of storage_mmap. */
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -128,7 +129,7 @@ static void make_metrics(struct seglog_store *store)
         {&m->memory_bytes, STI_METRIC_GAUGE, "streamit_storage_memory_bytes",
          "Bytes of memory used for partitions, without mapped files."},
     };
-    for (size_t i = 0; i < sizeof metrics / sizeof *metrics; i++) {
+    for (size_t i = 0; i < countof(metrics); i++) {
         *metrics[i].out =
             host->metric(host->ctx, metrics[i].type, metrics[i].name, labels, metrics[i].help);
     }

@@ -2,6 +2,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -270,7 +271,7 @@ int seglog_segment_unlink(struct sti_storage_partition *part, int64_t base_offse
     }
 
     pthread_mutex_lock(&part->side_mu); /* excludes an index rebuild */
-    for (size_t i = 0; i < sizeof suffixes / sizeof *suffixes; i++) {
+    for (size_t i = 0; i < countof(suffixes); i++) {
         sti_log_name(name, base_offset, suffixes[i]);
 
         /* Only the result for the log counts, which is the last. */

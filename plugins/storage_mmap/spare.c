@@ -15,6 +15,7 @@
  */
 #include <errno.h>
 #include <fcntl.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <sys/stat.h>
 #include <unistd.h>
@@ -35,7 +36,7 @@ static const struct {
 } files[] = {{STI_FILE_SPARE ".log.tmp", ".log"},
              {STI_FILE_SPARE ".index.tmp", ".index"},
              {STI_FILE_SPARE ".timeindex.tmp", ".timeindex"}};
-#define FILE_COUNT (sizeof files / sizeof *files)
+#define FILE_COUNT (countof(files))
 
 /* ---- the files ----------------------------------------------------------------------------- */
 

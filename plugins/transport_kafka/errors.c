@@ -5,6 +5,7 @@
  */
 #include "errors.h"
 
+#include <stdcountof.h>
 #include <stddef.h>
 
 #include "codec/messages.h"
@@ -168,7 +169,7 @@ static const struct {
 
 int16_t kafka_error(int status, enum kafka_context context)
 {
-    for (size_t i = 0; i < sizeof mappings / sizeof *mappings; i++) {
+    for (size_t i = 0; i < countof(mappings); i++) {
         if (mappings[i].status == status && (mappings[i].contexts & 1u << context) != 0) {
             return mappings[i].code;
         }
@@ -178,7 +179,7 @@ int16_t kafka_error(int status, enum kafka_context context)
 
 int16_t kafka_error_in_version(int16_t code, const struct kafka_schema *api, int16_t version)
 {
-    for (size_t i = 0; code != KAFKA_NONE && i < sizeof renamed / sizeof *renamed; i++) {
+    for (size_t i = 0; code != KAFKA_NONE && i < countof(renamed); i++) {
         if (renamed[i].api == api && renamed[i].code == code && version < renamed[i].since) {
             return renamed[i].older;
         }

@@ -8,6 +8,7 @@
  * A failure closes the connection. Only wrong credentials get a response, because clients give up
  * after error 58. When the node is busy or starting they get none, and so they connect again.
  */
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -17,7 +18,7 @@
 #include "request.h"
 
 static const char *mechanisms[] = {"PLAIN", STI_SCRAM_SHA_256, STI_SCRAM_SHA_512, STI_OAUTHBEARER};
-enum { PLAIN = 0, OAUTHBEARER = 3, MECHANISMS = sizeof mechanisms / sizeof *mechanisms };
+enum { PLAIN = 0, OAUTHBEARER = 3, MECHANISMS = countof(mechanisms) };
 
 /* A login in progress: session->sasl. */
 struct sasl {

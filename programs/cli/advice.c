@@ -1,6 +1,8 @@
 /* advice.c -- the consequence and the remedy of each kind of finding; see advice.h. */
 #include "advice.h"
 
+#include <stdcountof.h>
+
 static const char free_disk[] =
     "Enlarge the disk or its quota, delete other files if inodes are scarce, or lower retention.ms "
     "or retention.bytes of large topics. "
@@ -433,5 +435,5 @@ const struct advice advice[] = {
      "`streamit doctor --json` shows the name of the finding. Search for it in "
      "docs/reference/OPERATIONS.md."},
 };
-const size_t advice_count = sizeof advice / sizeof *advice;
-_Static_assert(sizeof advice / sizeof *advice <= ADVICE_MAX, "raise ADVICE_MAX");
+const size_t advice_count = countof(advice);
+_Static_assert(countof(advice) <= ADVICE_MAX, "raise ADVICE_MAX");

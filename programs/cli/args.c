@@ -1,6 +1,7 @@
 /* args.c -- parses options, and prints usage errors. */
 #include <ctype.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -45,7 +46,7 @@ static const char *unit_of(const char *name)
     } units[] = {{"-ms", "ms"}, {"-s", "s"}, {"-bytes", "bytes"}, {"size", "bytes"}};
     size_t len = strlen(name);
 
-    for (size_t i = 0; i < sizeof units / sizeof units[0]; i++) {
+    for (size_t i = 0; i < countof(units); i++) {
         size_t ending = strlen(units[i].ending);
         if (len >= ending && strcmp(name + len - ending, units[i].ending) == 0) {
             return units[i].unit;
@@ -284,7 +285,7 @@ static const char *kafka_option(const char *name)
                                            {"--to-latest", "--to end"},
                                            {"--to-datetime", "--to TIME"}};
 
-    for (size_t i = 0; i < sizeof names / sizeof names[0]; i++) {
+    for (size_t i = 0; i < countof(names); i++) {
         if (strcmp(names[i][0], name) == 0) {
             return names[i][1];
         }
@@ -307,7 +308,7 @@ char cli_short_option(const char *name)
                    {'s', "server"},     {'t', "topic"},     {'u', "user"},
                    {'V', "version"},    {'y', "yes"},       {'z', "compression"}};
 
-    for (size_t i = 0; i < sizeof letters / sizeof *letters; i++) {
+    for (size_t i = 0; i < countof(letters); i++) {
         if (strcmp(letters[i].name, name) == 0) {
             return letters[i].letter;
         }

@@ -1,5 +1,6 @@
 /* cmd_access.c -- users and their rights: login, logout, user create|delete|list,
  * acl add|remove|list|check. */
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -247,7 +248,7 @@ static const struct {
                   {STI_ADMIN_ACL_ALTER_CONFIGS, ON_TOPIC | ON_GROUP | ON_CLUSTER},
                   {STI_ADMIN_ACL_IDEMPOTENT_WRITE, ON_CLUSTER},
                   {STI_ADMIN_ACL_CLUSTER_ACTION, ON_CLUSTER}}; /* same order */
-enum { OPERATION_COUNT = sizeof operations / sizeof *operations };
+enum { OPERATION_COUNT = countof(operations) };
 
 #define OPERATIONS_TEXT                                                                            \
     "Topics have all operations; groups have read, delete, describe, describe_configs and "        \

@@ -5,6 +5,7 @@
  * occurred.
  */
 #include <errno.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
@@ -311,7 +312,7 @@ static void set_number(struct bench *b, int option, int64_t value)
 /* Handle one option. Returns false after printing a usage error. */
 static bool take_option(struct bench *b, struct output *outputs, int option, const char *value)
 {
-    for (size_t i = 0; i < sizeof numbers / sizeof *numbers; i++) {
+    for (size_t i = 0; i < countof(numbers); i++) {
         int64_t number;
         if (numbers[i].option == option) {
             if (!cli_number(b->cli, numbers[i].name, value, numbers[i].min, numbers[i].max,

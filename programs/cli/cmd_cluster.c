@@ -1,4 +1,5 @@
 /* cmd_cluster.c -- the state of the cluster and its nodes, and their maintenance. */
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -53,7 +54,7 @@ const char *cli_impairment_text(const char *name)
         {"metadata_behind", "it does not apply changes of the metadata"},
         {"followers_lost", "its followers did not reach it, so it gave partitions to them"}};
 
-    for (size_t i = 0; i < sizeof texts / sizeof *texts; i++) {
+    for (size_t i = 0; i < countof(texts); i++) {
         if (strcmp(name, texts[i][0]) == 0) {
             return texts[i][1];
         }

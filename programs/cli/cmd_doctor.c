@@ -13,6 +13,7 @@
 #include <glob.h>
 #include <math.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -493,7 +494,7 @@ static const struct {
     {"not_synced", "flush.policy is not commit, and there is only one replica"},
     {"topic_in_memory", "the records are in memory only, and a restart loses them"},
     {"setting_without_effect", "a setting has no effect"}};
-enum { TOPIC_RISKS = sizeof topic_risks / sizeof *topic_risks };
+enum { TOPIC_RISKS = countof(topic_risks) };
 
 static bool config_is(const struct sti_admin_config *config, size_t count, const char *key,
                       const char *value)

@@ -3,6 +3,7 @@
  */
 #include <errno.h>
 #include <limits.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
@@ -176,7 +177,7 @@ static int make_plugin(const char *interface, const char *name, bool cpp, struct
         {"about", ".md", "README.md"},
         {interface, ".request", "produce.request"}}; /* the last only if the suite needs it */
 
-    size_t count = sizeof files / sizeof *files - (strstr(conform, "--request") != NULL ? 0 : 1);
+    size_t count = countof(files) - (strstr(conform, "--request") != NULL ? 0 : 1);
     for (size_t i = 0; i < count && rc == STI_OK; i++) {
         (void)snprintf(from, sizeof from, "%s/" STREAMIT_TEMPLATES "/%s%s", prefix, files[i].stem,
                        files[i].ending);

@@ -1,4 +1,5 @@
 /* cmd_reload.c -- reload and plugin list: the commands about the plugin instances of one node. */
+#include <stdcountof.h>
 #include <string.h>
 
 #include "call.h"
@@ -84,7 +85,7 @@ static json_t *plugin_row(const json_t *instance)
     bool waits = strcmp(json_string_value(json_object_get(instance, "action")), "restart") == 0;
 
     json_t *row = json_pack("{s:O}", "instance", json_object_get(instance, "name"));
-    for (size_t i = 0; i < sizeof same / sizeof *same; i++) {
+    for (size_t i = 0; i < countof(same); i++) {
         json_object_set(row, same[i], json_object_get(instance, same[i]));
     }
     json_object_set(row, "restart", waits ? json_object_get(instance, "reason") : json_null());

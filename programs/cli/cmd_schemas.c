@@ -5,6 +5,7 @@
 #include <ctype.h>
 #include <errno.h>
 #include <fnmatch.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <strings.h>
 
@@ -737,7 +738,7 @@ static const char *type_choose(const struct job *job)
 {
     const char *suffix = strrchr(job->file, '.');
 
-    for (size_t i = 0; i < sizeof types / sizeof *types; i++) {
+    for (size_t i = 0; i < countof(types); i++) {
         bool has_suffix = suffix != NULL && strcasecmp(suffix, types[i].suffix) == 0;
         if (job->type != NULL ? strcasecmp(job->type, types[i].name) == 0 : has_suffix) {
             return types[i].name;

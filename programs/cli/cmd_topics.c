@@ -1,5 +1,6 @@
 /* cmd_topics.c -- creates, alters and describes topics, and deletes their records. */
 #include <inttypes.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -181,7 +182,7 @@ static bool is_same_value(const char *given, const char *present)
     char *given_end, *present_end;
     int64_t a, b;
 
-    for (size_t i = 0; i < sizeof units / sizeof units[0]; i++) {
+    for (size_t i = 0; i < countof(units); i++) {
         if (units_parse(units[i], given, &a) && units_parse(units[i], present, &b)) {
             return a == b;
         }

@@ -1,6 +1,7 @@
 /* commands.c -- finds commands in the table, lists them, and suggests one for a mistyped name. */
 #include "commands.h"
 
+#include <stdcountof.h>
 #include <string.h>
 
 #include "lib/base/suggest.h"
@@ -117,7 +118,7 @@ static bool resembles(const char *typed, const char *word)
         {"update", "alter"},  {"seek", "reset"},      {"purge", "delete-records"},
         {"broker", "node"},   {"brokers", "node"},    {"reset-offsets", "reset"}};
 
-    for (size_t i = 0; i < sizeof synonyms / sizeof *synonyms; i++) {
+    for (size_t i = 0; i < countof(synonyms); i++) {
         if (strcmp(typed, synonyms[i][0]) == 0 && strcmp(word, synonyms[i][1]) == 0) {
             return true;
         }

@@ -5,6 +5,7 @@
  * for each candidate for the last word. A tab and a description may follow one of our own words.
  * The command on the line is never run.
  */
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -160,7 +161,7 @@ static void offer_settings(const struct completion *c)
 #include "completions/settings.inc"
     };
 
-    for (size_t i = 0; i < sizeof settings / sizeof *settings; i++) {
+    for (size_t i = 0; i < countof(settings); i++) {
         if (cli_verb_of(c->cli->command, settings[i].noun) == NULL) {
             continue;
         }
@@ -260,7 +261,7 @@ static bool offer_by_rule(const struct completion *c, const char *what)
 {
     const char *command = c->cli->command != NULL ? c->cli->command->name : "";
 
-    for (size_t i = 0; i < sizeof rules / sizeof *rules; i++) {
+    for (size_t i = 0; i < countof(rules); i++) {
         const struct rule *rule = &rules[i];
         if (!starts_with(command, rule->command) || strcmp(rule->what, what) != 0) {
             continue;
@@ -459,7 +460,7 @@ static int run_completion(struct cli *cli, int argc, char **argv)
         return status;
     }
 
-    for (size_t i = 0; optind < argc && i < sizeof scripts / sizeof *scripts; i++) {
+    for (size_t i = 0; optind < argc && i < countof(scripts); i++) {
         if (strcmp(argv[optind], scripts[i][0]) == 0) {
             fputs(scripts[i][1], stdout);
             return CLI_OK;

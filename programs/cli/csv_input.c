@@ -2,6 +2,7 @@
 #include "csv_input.h"
 
 #include <ctype.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <strings.h>
 
@@ -218,7 +219,7 @@ static bool boolean_put(struct buffer *out, struct csv_cell cell, bool is_only_t
 {
     static const char *const words[] = {"false", "true", "f", "t", "0", "1"};
 
-    for (size_t i = 0; i < (is_only_type ? sizeof words / sizeof *words : 2); i++) {
+    for (size_t i = 0; i < (is_only_type ? countof(words) : 2); i++) {
         if (cell.len == strlen(words[i]) && strncasecmp(cell.text, words[i], cell.len) == 0) {
             json_put(out, words[i % 2]);
             return true;

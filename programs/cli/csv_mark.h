@@ -8,6 +8,7 @@
 #define STREAMIT_CLI_CSV_MARK_H
 
 #include <ctype.h>
+#include <stdcountof.h>
 #include <string.h>
 #include <strings.h>
 
@@ -22,7 +23,7 @@ static inline bool csv_is_number_word(const char *word, size_t len)
                                         "march",  "april",     "may",     "june",     "july",
                                         "august", "september", "october", "november", "december"};
 
-    for (size_t i = 0; i < sizeof words / sizeof *words; i++) {
+    for (size_t i = 0; i < countof(words); i++) {
         if ((*word | 0x20) == words[i][0] && strncasecmp(word, words[i], len) == 0 &&
             (len >= 3 || words[i][len] == '\0')) {
             return true;

@@ -5,6 +5,7 @@
 #include "csv_output.h"
 
 #include <ctype.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 
 #include "csv_mark.h"
@@ -51,7 +52,7 @@ static bool column_parse(const struct cli *cli, struct column *column)
                                                   {"%T", "timestamp"}};
     const char *name = column->heading = column->name, *header = after(name, "header.");
 
-    for (size_t i = 0; i < sizeof placeholders / sizeof *placeholders; i++) {
+    for (size_t i = 0; i < countof(placeholders); i++) {
         if (strcmp(name, placeholders[i][0]) == 0) {
             column->heading = placeholders[i][1];
             column->is_number = strchr("poT", name[1]) != NULL;

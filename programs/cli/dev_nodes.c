@@ -2,6 +2,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <fnmatch.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/prctl.h>
@@ -55,7 +56,7 @@ static const char **make_arguments(struct dev *dev, const struct dev_node *node)
         dev->program,  "--log-format=text",
         "--localhost", "--config",
         node->config,  dev_format(dev, "--set=node.data_dir=%s", node->data_dir)};
-    size_t count = sizeof first / sizeof *first;
+    size_t count = countof(first);
     const char **argv = xcalloc(count + json_object_size(dev->settings) + 1, sizeof *argv);
     memcpy(argv, first, sizeof first);
 

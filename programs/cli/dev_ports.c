@@ -10,6 +10,7 @@
 #include <linux/netlink.h>
 #include <linux/sock_diag.h>
 #include <netinet/tcp.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
@@ -177,7 +178,7 @@ static struct port_list list_ports(struct dev *dev, pid_t pid)
 
     /* IPv4 comes first, so that a port with both addresses of localhost is shown with that one. */
     static const int families[] = {AF_INET, AF_INET6};
-    for (size_t i = 0; i < sizeof families / sizeof *families; i++) {
+    for (size_t i = 0; i < countof(families); i++) {
         if (!query_listeners(families[i], &list)) {
             read_ports(dev, families[i], /* is_udp */ false, &list);
         }

@@ -7,6 +7,7 @@
 #include <ftw.h>
 #include <limits.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/file.h>
@@ -536,7 +537,7 @@ static json_t *list_plugins(struct dev *dev, const struct dev_node *node)
                                   "coordinator_range",
                                   "validator_json"};
     json_t *plugins = json_object();
-    for (size_t i = 0; i < sizeof always / sizeof *always; i++) {
+    for (size_t i = 0; i < countof(always); i++) {
         json_object_set_new(plugins, always[i], json_string(""));
     }
 

@@ -1,6 +1,7 @@
 /* input.c -- parses lines of text, JSON or CSV into records. */
 #include "input.h"
 
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -630,7 +631,7 @@ static bool is_summary(const struct jnode *object)
 {
     static const char *const numbers[] = {"records",       "bytes",    "seconds",
                                           "records_per_s", "mb_per_s", "errors"};
-    size_t count = sizeof numbers / sizeof *numbers;
+    size_t count = countof(numbers);
 
     bool is_it =
         object->count == count + 1 && jnode_is(jnode_get(object, "latency_ms"), JNODE_OBJECT);

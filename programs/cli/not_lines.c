@@ -1,6 +1,7 @@
 /* not_lines.c -- the marks of other kinds of files; see not_lines.h. */
 #include "not_lines.h"
 
+#include <stdcountof.h>
 #include <string.h>
 
 #include "csv_row.h"
@@ -36,7 +37,7 @@ static const struct {
 
 static int binary_check(const char *line, size_t len, struct sti_err *err)
 {
-    for (size_t i = 0; i < sizeof binaries / sizeof *binaries; i++) {
+    for (size_t i = 0; i < countof(binaries); i++) {
         size_t pos = binaries[i].pos;
 
         /* A text may have the word ustar too, but no zero before it. */

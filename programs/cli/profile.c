@@ -10,6 +10,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/file.h>
@@ -501,7 +502,7 @@ static int put_options(const struct cli *cli, const struct change *change, json_
         json_object_set_new(profile, "allow-plaintext", json_true());
     }
 
-    for (size_t i = 0; i < sizeof paths / sizeof *paths; i++) {
+    for (size_t i = 0; i < countof(paths); i++) {
         if (paths[i][1] != NULL && put_path(profile, paths[i][0], paths[i][1], err) != STI_OK) {
             return err->code;
         }

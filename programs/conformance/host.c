@@ -8,6 +8,7 @@
 #include <fcntl.h>
 #include <limits.h>
 #include <pthread.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -440,9 +441,8 @@ static void describe(void *arg, const char *file, const struct sti_plugin *desc)
     (void)snprintf(out->version, sizeof out->version, "%s", desc->version);
     (void)snprintf(out->summary, sizeof out->summary, "%s", desc->summary);
 
-    for (size_t i = 0; desc->provides != NULL && desc->provides[i] != NULL &&
-                       i < sizeof out->ifaces / sizeof out->ifaces[0];
-         i++) {
+    for (size_t i = 0;
+         desc->provides != NULL && desc->provides[i] != NULL && i < countof(out->ifaces); i++) {
         const struct sti_iface *iface = desc->provides[i];
         (void)snprintf(out->ifaces[i].id, sizeof out->ifaces[i].id, "%s", iface->id);
         out->ifaces[i].major = iface->major;

@@ -17,6 +17,7 @@
 #include <pthread.h>
 #include <setjmp.h>
 #include <signal.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
@@ -38,7 +39,7 @@ static const struct {
     const char *name;
 } signals[] = {{SIGSEGV, "SIGSEGV"}, {SIGBUS, "SIGBUS"},   {SIGABRT, "SIGABRT"}, {SIGILL, "SIGILL"},
                {SIGFPE, "SIGFPE"},   {SIGTRAP, "SIGTRAP"}, {SIGSYS, "SIGSYS"}};
-enum { SIGNALS = sizeof signals / sizeof *signals };
+enum { SIGNALS = countof(signals) };
 
 static struct sigaction previous[SIGNALS];
 static struct kernel_log *_Atomic crash_log;
@@ -197,7 +198,7 @@ static void line_write(void)
         msg = "the node has crashed in a plugin, or in code that the plugin has called";
     }
 
-    kernel_log_fatal(crash_log, "crashed", msg, fields, sizeof fields / sizeof *fields);
+    kernel_log_fatal(crash_log, "crashed", msg, fields, countof(fields));
 }
 
 /* A fault ends only this step, and keeps what it has found. */

@@ -7,6 +7,7 @@
 #include "http_services.h"
 
 #include <apr_strings.h>
+#include <stdcountof.h>
 #include <string.h>
 #include <unistd.h>
 
@@ -29,7 +30,7 @@ static struct service {
                  .listener = "registry_http",
                  .usual_port = 8081}};
 
-enum { SERVICES = sizeof services / sizeof *services };
+enum { SERVICES = countof(services) };
 
 static bool port_is_in_use(uint16_t port)
 {

@@ -3,6 +3,8 @@
  * The topics __plugin.INSTANCE.KIND refer to the topic IDs, leader epochs and nodes of their cluster,
  * and the plugins of the target have topics with the same names. So they are never copied.
  */
+#include <stdcountof.h>
+
 #include "mirror.h"
 #include "streamit/gateway.h"
 
@@ -24,7 +26,7 @@ static const char *consequence_of(const char *name)
         {".origins", "after a switch, the centre cannot recognize the records that this forwarder "
                      "sends again"}};
 
-    for (size_t i = 0; i < sizeof known / sizeof *known; i++) {
+    for (size_t i = 0; i < countof(known); i++) {
         if (strcmp(strrchr(name, '.'), known[i].kind) == 0) {
             return known[i].consequence;
         }

@@ -6,6 +6,8 @@
  * be left out. max.message.bytes is also copied if the default of the source is higher than that of
  * the target.
  */
+#include <stdcountof.h>
+
 #include "lib/base/units.h"
 #include "mirror.h"
 #include "schemas.h"
@@ -20,7 +22,7 @@ static const struct {
                  {"min.compaction.lag.ms", "compact"},
                  {"message.timestamp.type", ""}};
 
-enum { ESSENTIAL = sizeof essential / sizeof *essential, MESSAGE_BYTES_MAX = 1 << 30 };
+enum { ESSENTIAL = countof(essential), MESSAGE_BYTES_MAX = 1 << 30 };
 
 struct entries {
     const rd_kafka_ConfigEntry_t **items;

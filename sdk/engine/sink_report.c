@@ -1,6 +1,7 @@
 /* sink_report.c -- tells the operator what a sink cannot do: in the log, in metrics, and in health
  * conditions, which `streamit doctor` and the console show. */
 #include <inttypes.h>
+#include <stdcountof.h>
 #include <time.h>
 
 #include "sink_private.h"
@@ -42,7 +43,7 @@ void sti_sink_report_init(struct sti_sink *sink)
 
     own->started_us = sink->now_us;
     (void)snprintf(labels, sizeof labels, "forwarder=\"%s\"", host->instance);
-    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+    for (size_t i = 0; i < countof(rows); i++) {
         *rows[i].metric = host->metric(host->ctx, rows[i].type, rows[i].name, labels, rows[i].help);
     }
 

@@ -11,6 +11,7 @@
 #include <signal.h>
 #include <stdatomic.h>
 #include <stdbool.h>
+#include <stdcountof.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -91,7 +92,7 @@ static bool parse_action(struct rule *rule, const char *text)
     }
 
     rule->action = ACT_ERRNO;
-    for (size_t i = 0; i < sizeof errnos / sizeof *errnos; i++) {
+    for (size_t i = 0; i < countof(errnos); i++) {
         if (strcmp(text, errnos[i].name) == 0) {
             rule->value = errnos[i].value;
             return true;

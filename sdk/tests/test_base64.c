@@ -1,6 +1,7 @@
 /* test_base64.c -- known values, padding, and malformed text. */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <string.h>
 
 #include "streamit/base64.h"
@@ -13,7 +14,7 @@ static void test_known_values(void **state)
         {"", ""}, {"f", "Zg=="}, {"hi", "aGk="}, {"foobar", "Zm9vYmFy"}, {"\xfb\xff", "+/8="}};
     (void)state;
 
-    for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
+    for (size_t i = 0; i < countof(rows); i++) {
         char text[16] = "";
         size_t len = strlen(rows[i][0]), decoded;
         assert_int_equal(sti_base64_encode(text, rows[i][0], len, false), strcspn(rows[i][1], "="));
@@ -30,7 +31,7 @@ static void test_malformed_text_gives_its_start(void **state)
     static const char *const rows[] = {"Zg", "Zg=", "Zg=a", "Zg a", "Zg======", "Zg==Zg=="};
     (void)state;
 
-    for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
+    for (size_t i = 0; i < countof(rows); i++) {
         char out[8];
         size_t len;
         assert_false(sti_base64_decode(out, &len, rows[i], strlen(rows[i])));

@@ -1,6 +1,7 @@
 /* test_status.c -- tests of the status codes, their copy in the public API, and struct sti_err. */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdint.h>
 
@@ -25,7 +26,7 @@ static const struct row rows[] = {
 #undef ROW
 };
 
-#define ROWS ((int)(sizeof rows / sizeof rows[0]))
+#define ROWS ((int)countof(rows))
 
 static void numbers_are_dense(void **state)
 {
@@ -63,7 +64,7 @@ static void codes_stay(void **state)
     size_t i;
     (void)state;
 
-    for (i = 0; i < sizeof kept / sizeof kept[0]; i++) {
+    for (i = 0; i < countof(kept); i++) {
         assert_int_equal(kept[i].code, -kept[i].number);
         assert_string_equal(sti_status_name(kept[i].code), kept[i].name);
         assert_int_equal(sti_status_traits(kept[i].code), kept[i].traits);
@@ -97,7 +98,7 @@ static void unknown_codes(void **state)
     size_t i;
     (void)state;
 
-    for (i = 0; i < sizeof codes / sizeof codes[0]; i++) {
+    for (i = 0; i < countof(codes); i++) {
         assert_string_equal(sti_status_name(codes[i]), "INTERNAL");
         assert_non_null(strstr(sti_status_text(codes[i]), "unknown"));
         assert_int_equal(sti_status_traits(codes[i]), sti_status_traits(STI_E_INTERNAL));

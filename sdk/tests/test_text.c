@@ -1,6 +1,7 @@
 /* test_text.c -- the check of UTF-8, compared with the decoder of Jansson. */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 
 #include "streamit/text.h"
 
@@ -42,7 +43,7 @@ static void test_code_points(void **state)
                 {"\xed\xa0\x80", 0, 0}};
     (void)state;
 
-    for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
+    for (size_t i = 0; i < countof(rows); i++) {
         uint32_t point;
         assert_int_equal(sti_utf8_decode(rows[i].text, strlen(rows[i].text), &point), rows[i].len);
         assert_int_equal(point, rows[i].point);

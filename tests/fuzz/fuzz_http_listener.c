@@ -2,6 +2,7 @@
  * target, and then the values of the headers in `names`. Jansson checks the body of an error.
  */
 #include <jansson.h>
+#include <stdcountof.h>
 #include <strings.h>
 
 #include "fuzz.h"
@@ -12,7 +13,7 @@
 static const char *const names[] = {"authorization", "host",           "origin",         "referer",
                                     "user-agent",    "sec-fetch-site", "accept-language"};
 
-enum { NAME_COUNT = sizeof names / sizeof *names };
+enum { NAME_COUNT = countof(names) };
 
 static void target_check(const char *target, struct sti_http_request *request)
 {

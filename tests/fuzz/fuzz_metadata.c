@@ -5,6 +5,7 @@
  * and find that command after a restart.
  */
 #include <pthread.h>
+#include <stdcountof.h>
 #include <string.h>
 #include <sys/stat.h>
 
@@ -188,7 +189,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
     struct fuzz_file files[FUZZ_FILES_MAX];
 
     if (folder[0] == '\0') {
-        fuzz_defaults(&sti_plugin, conf, sizeof conf / sizeof *conf);
+        fuzz_defaults(&sti_plugin, conf, countof(conf));
         (void)snprintf(folder, sizeof folder, "%s/%s", fuzz_root(), sti_plugin.name);
     }
 

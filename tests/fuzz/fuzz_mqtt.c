@@ -6,6 +6,8 @@
  * part is the key that delivered records get, and also their headers. The second is the value of
  * the stored session of the client "a", or nothing.
  */
+#include <stdcountof.h>
+
 #include "fuzz.h"
 #include "mqtt_node.h"
 #include "plugins/mqtt/session.h"
@@ -64,7 +66,7 @@ static void sessions_append(void)
     const struct bytes keys[] = {
         {session, sizeof session - 1}, {checkpoint, sizeof checkpoint - 1}, input.key};
 
-    for (size_t i = 0; input.saved.len > 0 && i < sizeof keys / sizeof *keys; i++) {
+    for (size_t i = 0; input.saved.len > 0 && i < countof(keys); i++) {
         mqtt_node_append(TOPIC_SESSIONS,
                          &(struct sti_record){.key = keys[i].data,
                                               .key_len = (uint32_t)keys[i].len,

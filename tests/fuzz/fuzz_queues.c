@@ -10,6 +10,7 @@
  *
  * Each call must get a response, and a load must return a valid state.
  */
+#include <stdcountof.h>
 #include <string.h>
 
 #include "broker/cluster/cluster.h"
@@ -126,14 +127,13 @@ static void send_message(struct fuzz_step *step)
     const struct sti_slice request = sti_slice_borrow(step->body + 1, step->len - 1);
     struct call *call = xmalloc(sizeof *call);
     call->must_succeed = (step->flags & FUZZ_STEP_SUCCEEDS) != 0;
-    call->peer = (struct sti_peer_call){
-        .struct_size = sizeof call->peer,
-        .service = BROKER_CLUSTER_SERVICE,
-        .method = methods[step->body[0] % (sizeof methods / sizeof *methods)],
-        .request = &request,
-        .request_count = 1,
-        .done = on_done,
-        .user = call};
+    call->peer = (struct sti_peer_call){.struct_size = sizeof call->peer,
+                                        .service = BROKER_CLUSTER_SERVICE,
+                                        .method = methods[step->body[0] % countof(methods)],
+                                        .request = &request,
+                                        .request_count = 1,
+                                        .done = on_done,
+                                        .user = call};
     pending++;
     FUZZ_EXPECT(sti_peer_of(&peer)->call(connection, &call->peer, NULL) == STI_OK);
 

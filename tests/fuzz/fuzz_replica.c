@@ -4,6 +4,8 @@
  * sequence of requests: a byte that selects the method and the growth of the log, a length byte,
  * and the bytes.
  */
+#include <stdcountof.h>
+
 #include "fuzz.h"
 #include "isr.h"
 
@@ -87,7 +89,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
     int64_t conf[sizeof(struct isr_conf) / sizeof(int64_t)];
     void *isr;
 
-    fuzz_defaults(&sti_plugin, conf, sizeof conf / sizeof *conf);
+    fuzz_defaults(&sti_plugin, conf, countof(conf));
     const struct sti_host *host = fuzz_world("replication", fuzz_byte(&data, &len));
     FUZZ_EXPECT(sti_plugin.life->create(host, conf, &isr, NULL) == STI_OK);
 

@@ -7,6 +7,8 @@
  * Each request must get a response in JSON that is no server error. At the end, a node that loads
  * the topic must have the same schemas as one that has followed it.
  */
+#include <stdcountof.h>
+
 #include "fuzz.h"
 #include "world.h"
 
@@ -32,7 +34,7 @@ static void line_run(int node, char *line)
 {
     static const char *const methods[] = {"GET", "POST", "PUT", "DELETE"};
 
-    for (size_t i = 0; i < sizeof methods / sizeof methods[0]; i++) {
+    for (size_t i = 0; i < countof(methods); i++) {
         size_t len = strlen(methods[i]);
         if (strncmp(line, methods[i], len) == 0 && line[len] == ' ') {
             char *body = line + len + 1;

@@ -9,6 +9,7 @@
  * can be read, a batch can be appended, and a second open finds the state that the first one left.
  */
 #include <pthread.h>
+#include <stdcountof.h>
 #include <string.h>
 #include <sys/stat.h>
 
@@ -284,7 +285,7 @@ static void use(struct sti_storage_partition *part, struct sti_storage_state *st
     fuzz_turn();
 
     static const int64_t times[] = {INT64_MIN, 0, 1000, 1700000000000, INT64_MAX};
-    for (size_t i = 0; i < sizeof times / sizeof *times; i++) {
+    for (size_t i = 0; i < countof(times); i++) {
         int rc = api->offset_for_time(part, times[i], &offset, &found, &err);
         FUZZ_EXPECT(rc == STI_OK || rc == STI_E_NOT_FOUND || rc == STI_E_DATA_LOSS);
     }
@@ -320,7 +321,7 @@ static void start(uint8_t turns)
     struct sti_err err;
     const struct sti_host *host = fuzz_world(sti_plugin.name, turns);
 
-    fuzz_defaults(&sti_plugin, conf, sizeof conf / sizeof *conf);
+    fuzz_defaults(&sti_plugin, conf, countof(conf));
     FUZZ_EXPECT(sti_plugin.life->create(host, conf, &self, &err) == STI_OK);
     FUZZ_EXPECT(sti_plugin.life->start(self, &err) == STI_OK);
 

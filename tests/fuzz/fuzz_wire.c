@@ -4,6 +4,7 @@
  * message is split. The split must not change the result, protobuf-c must accept every message that
  * the server accepts, and batches built from records must have the same number of records.
  */
+#include <stdcountof.h>
 #include <string.h>
 
 #include "codec/produce_decode.h"
@@ -33,7 +34,7 @@ static const ProtobufCMessageDescriptor *const types[] = {
 static const ProtobufCMessageDescriptor *const access_types[4] = {
     &streamit__v1__login_request__descriptor, &streamit__v1__create_user_request__descriptor,
     &streamit__v1__delete_user_request__descriptor, &streamit__v1__acls_request__descriptor};
-enum { TYPES = sizeof types / sizeof types[0] };
+enum { TYPES = countof(types) };
 
 /* ---- unpacked messages --------------------------------------------------------------------- */
 

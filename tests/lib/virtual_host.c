@@ -6,6 +6,7 @@
 #include "lib/base/assert.h"
 #include "virtual_inner.h"
 
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -490,7 +491,7 @@ struct virtual_node *virtual_node_new(struct virtual_host *vh, const struct sti_
 
     const char **strings[] = {&node->facts.version, &node->facts.data_dir, &node->facts.disk_id,
                               &node->facts.commit};
-    for (size_t i = 0; i < sizeof strings / sizeof strings[0]; i++) {
+    for (size_t i = 0; i < countof(strings); i++) {
         *strings[i] = *strings[i] == NULL ? "" : *strings[i];
     }
 

@@ -7,6 +7,7 @@
  *
  * With --files, the logs are real files of storage_mmap, and this file only tracks which are open.
  */
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -231,7 +232,7 @@ static struct log *log_new(struct sim_disk *disk, const struct sti_partition_id 
     memcpy(log->topic_id, id->topic_id, sizeof log->topic_id);
     (void)snprintf(log->topic, sizeof log->topic, "%s", id->topic);
 
-    if (log_count == sizeof all_logs / sizeof all_logs[0]) {
+    if (log_count == countof(all_logs)) {
         abort();
     }
 

@@ -2,6 +2,7 @@
  *
  * The functions run the simulation until their call has succeeded.
  */
+#include <stdcountof.h>
 #include <stdlib.h>
 
 #include "sim.h"
@@ -108,7 +109,7 @@ void sim_keys_create(struct sim *sim)
         {.key = "delete.retention.ms", .value = "0"},
         {.key = "min.cleanable.dirty.ratio", .value = "0.01"}};
     const struct sti_config_entry *config[] = {&entries[0], &entries[1], &entries[2], &entries[3]};
-    sim_topic_create(sim, topic, config, sizeof entries / sizeof *entries);
+    sim_topic_create(sim, topic, config, countof(entries));
 }
 
 static void produce_done(struct sti_produce *args)

@@ -10,6 +10,7 @@
  *
  * In a set of machines, bit i stands for the node with the id i.
  */
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -80,7 +81,7 @@ static const struct kind kinds[] = {
     {SLOW_SYNCS, ALL_NODES, "syncs take up to 2 s on all nodes"},
     {FREEZE, TWO_BROKERS, "two of three replicas are down"}};
 
-enum { KINDS = sizeof kinds / sizeof *kinds };
+enum { KINDS = countof(kinds) };
 
 /* What an operator does when all disks hang: end the processes, and reset a machine. */
 static const struct kind reset = {POWER_LOSS, ALL_BROKERS, RETURN_ROW};

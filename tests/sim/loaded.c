@@ -9,6 +9,7 @@
 #include <errno.h>
 #include <limits.h>
 #include <link.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -61,7 +62,7 @@ static bool redirect(const struct link_map *map, int table_tag, int size_tag)
     for (size_t i = 0; i < dynamic_entry(map, size_tag) / sizeof *rows; i++) {
         const char *name = names + symbols[ELF64_R_SYM(rows[i].r_info)].st_name;
         uintptr_t at = map->l_addr + rows[i].r_offset;
-        for (size_t j = 0; j < sizeof redirects / sizeof *redirects; j++) {
+        for (size_t j = 0; j < countof(redirects); j++) {
             if (strcmp(name, redirects[j].name) != 0) {
                 continue;
             }

@@ -46,6 +46,7 @@
 #include <inttypes.h>
 #include <signal.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -436,7 +437,7 @@ static void reached_print(const struct sim *sim)
                  {"power cuts", SIM_BLACKOUTS, SIM_DELIVERIES, sim->power_cuts},
                  {"queue", SIM_DELIVERIES, SIM_REACHED, sim->queues != NULL}};
 
-    for (size_t k = 0; k < sizeof parts / sizeof *parts; k++) {
+    for (size_t k = 0; k < countof(parts); k++) {
         if (!parts[k].shown) {
             continue;
         }
@@ -481,11 +482,11 @@ static void scatter_heap(void)
 {
     static void *volatile blocks[512];
 
-    for (size_t i = 0; i < sizeof blocks / sizeof *blocks; i++) {
+    for (size_t i = 0; i < countof(blocks); i++) {
         blocks[i] = sim_alloc(24 + i * 7);
     }
 
-    for (size_t i = 0; i < sizeof blocks / sizeof *blocks; i += 3) {
+    for (size_t i = 0; i < countof(blocks); i += 3) {
         free(blocks[i]);
     }
 }

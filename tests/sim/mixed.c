@@ -5,6 +5,8 @@
  */
 #include "sim.h"
 
+#include <stdcountof.h>
+
 enum {
     SCENARIOS_RUN = 2,
     FAULTS_US = 4000000,
@@ -57,7 +59,7 @@ void sim_faults_mixed(struct sim *sim)
 {
     void (*left[])(struct sim *) = {sim_faults_restore, sim_faults_recover, sim_faults_members,
                                     gray_fault};
-    uint64_t left_count = sizeof left / sizeof *left;
+    uint64_t left_count = countof(left);
     for (int i = 0; i < SCENARIOS_RUN; i++) {
         uint64_t chosen = sim_random(sim, left_count);
         wait_healthy(sim);

@@ -5,6 +5,7 @@
  * data folder, the address and the IDs that a data folder stores.
  */
 #include <dirent.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -385,7 +386,7 @@ static struct replicas replicas_of_all(const struct sim_node *node, uint32_t nod
                                          SIM_EVENTS,           SIM_ALERTS};
     struct replicas all = replicas_of(node, SIM_TOPIC, nodes);
 
-    for (size_t i = 0; i < sizeof others / sizeof *others; i++) {
+    for (size_t i = 0; i < countof(others); i++) {
         struct replicas other = replicas_of(node, others[i], nodes);
         all.covered = all.covered && other.covered;
         all.all_in_sync = all.all_in_sync && other.all_in_sync;

@@ -9,6 +9,8 @@
  *
  * Six machines hold one partition. In a set of machines, bit i stands for the node with the id i.
  */
+#include <stdcountof.h>
+
 #include "broker/catalog/catalog.h"
 #include "broker/common/broker.h"
 #include "disk.h"
@@ -226,7 +228,7 @@ static int64_t move_in_power_cuts(struct sim *sim, uint32_t all, uint32_t target
 
 int64_t sim_reassign_run(struct sim *sim)
 {
-    const struct plot *plot = &plots[(sim->seed - 1) % (sizeof plots / sizeof *plots)];
+    const struct plot *plot = &plots[(sim->seed - 1) % countof(plots)];
     const uint32_t all = (2u << sim->node_count) - 2u;
 
     sim_zones_form(sim);

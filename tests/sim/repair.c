@@ -9,6 +9,8 @@
  */
 #include "broker/cluster/repair.h"
 
+#include <stdcountof.h>
+
 #include "broker/cluster/cluster.h"
 #include "disk.h"
 #include "streamit/minmax.h"
@@ -606,7 +608,7 @@ static void disk_fails(struct sim *sim)
  * that producers wait for may go beyond it. */
 static void disks_are_nearly_full(struct sim *sim)
 {
-    create_ballast(sim, sizeof ballast / sizeof *ballast, 12);
+    create_ballast(sim, countof(ballast), 12);
     for (int32_t i = 0; i < sim->node_count; i++) {
         space_limit(sim->nodes[i].disk, FINITE_DISK_BYTES * (21 + sim_random(sim, 3)) / 100);
         sim->nodes[i].disk->total_bytes = FINITE_DISK_BYTES;
@@ -697,7 +699,7 @@ static void link_is_slow(struct sim *sim)
 /* The leaders take far more records than their followers can copy. */
 static void cluster_is_overloaded(struct sim *sim)
 {
-    enum { TOPICS = sizeof ballast / sizeof *ballast };
+    enum { TOPICS = countof(ballast) };
     create_ballast(sim, TOPICS, 1);
 
     run.forbidden = "under overload";
@@ -846,7 +848,7 @@ static plot_fn *plot_of(const struct sim *sim)
         link_is_slow,
         cluster_is_overloaded,
     };
-    return plots[(sim->seed - 1) % (sizeof plots / sizeof *plots)];
+    return plots[(sim->seed - 1) % countof(plots)];
 }
 
 void sim_repair_init(struct sim *sim)

@@ -6,6 +6,7 @@
  * checks what users see: an id never means another schema, and in the end every node serves each
  * schema that was acknowledged, and still gives out ids although compaction has removed records.
  */
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -240,7 +241,7 @@ static void operator_run(struct sti_task *task)
         {{"unclean.leader.election.enable", "true"}},
         {{"cleanup.policy", "compact"}, {"flush.policy", "commit"}, {"append.mode", "conditional"}},
         {{"segment.bytes", "16k"}, {"min.cleanable.dirty.ratio", "0.01"}}};
-    const uint64_t count = sizeof alterations / sizeof *alterations;
+    const uint64_t count = countof(alterations);
     struct call *call = STI_CONTAINER_OF(task, struct call, task);
     void *broker = call->node->broker;
     struct sti_err err;

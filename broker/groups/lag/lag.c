@@ -20,6 +20,7 @@
 
 #include "lib/base/xalloc.h"
 
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -670,7 +671,7 @@ void group_lags_export(const struct broker_groups *groups,
     visitor->value(arg, STI_METRIC_GAUGE, "streamit_group_members", NULL,
                    "Members of the consumer groups owned by this node", (double)members);
 
-    for (size_t i = 0; i < sizeof gauges / sizeof gauges[0]; i++) {
+    for (size_t i = 0; i < countof(gauges); i++) {
         group_lags_visit(groups, gauge_entry, &gauges[i]);
     }
 }

@@ -19,6 +19,7 @@
  * milliseconds, and also at the close. There are two snapshot files. The newest snapshot that can
  * survive both a truncation and a power failure is never overwritten.
  */
+#include <stdcountof.h>
 #include <stdlib.h>
 
 #include "broker/catalog/catalog.h"
@@ -135,7 +136,7 @@ int broker_committed_change(struct broker_partition *part, int64_t offset, struc
                                part->topic, part->index);
         }
 
-        for (size_t i = 0; i < sizeof files / sizeof *files && broker_has_blobs(part); i++) {
+        for (size_t i = 0; i < countof(files) && broker_has_blobs(part); i++) {
             int rc = part->log->vt->blob_put(part->log->store, files[i], "", 0, err);
             if (rc != STI_OK) {
                 return rc;

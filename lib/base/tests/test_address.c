@@ -1,6 +1,7 @@
 /* test_address.c -- the address that a listener advertises. */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stdint.h>
 
 #include "lib/base/address.h"
@@ -13,7 +14,7 @@ static void test_a_wildcard_is_never_advertised(void **state)
     char host[256] = "";
     (void)state;
 
-    for (size_t i = 0; i < sizeof wildcards / sizeof *wildcards; i++) {
+    for (size_t i = 0; i < countof(wildcards); i++) {
         assert_false(address_advertised_host(host, sizeof host, NULL, wildcards[i]));
         assert_string_not_equal(host, wildcards[i]);
         assert_true(address_advertised_host(host, sizeof host, "a.example", wildcards[i]));

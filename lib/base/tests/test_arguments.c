@@ -1,6 +1,7 @@
 /* test_arguments.c -- what other users see of a command line. */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stdio.h>
 
 #include "lib/base/arguments.h"
@@ -23,7 +24,7 @@ static void test_secrets_are_only_in_the_copy(void **state)
         {"--set=plugins.mqtt_tcp.port=1883", "--set=plugins.mqtt_tcp.port=1883"},
         {"https://u:p@w@host/x", "https://*****@host/x"},
         {"a:b", "a:b"}};
-    enum { COUNT = sizeof rows / sizeof *rows };
+    enum { COUNT = countof(rows) };
     char texts[COUNT][64], *argv[COUNT];
     (void)state;
 

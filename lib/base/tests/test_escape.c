@@ -1,6 +1,7 @@
 /* test_escape.c -- which characters are escaped, and where a text is cut. */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -20,7 +21,7 @@ static void test_what_is_escaped(void **state)
         {"", ""}};
     (void)state;
 
-    for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
+    for (size_t i = 0; i < countof(rows); i++) {
         char *once = escape_copy(rows[i][0]), *twice = escape_copy(once);
         assert_string_equal(once, rows[i][1]);
         assert_string_equal(twice, once);

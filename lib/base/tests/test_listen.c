@@ -1,6 +1,7 @@
 /* test_listen.c -- the sockets of a configured address, on machines with and without IPv6. */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdint.h>
 #include <string.h>
@@ -64,7 +65,7 @@ static void test_localhost_works_without_ipv6(void **unused)
     static const int refusals[] = {STI_E_INVALID_ARGUMENT, STI_E_PERMISSION_DENIED};
     (void)unused;
 
-    for (size_t i = 0; i < sizeof refusals / sizeof *refusals; i++) {
+    for (size_t i = 0; i < countof(refusals); i++) {
         struct machine machine = {refusals[i], 0};
         struct sti_err err = {0};
         int fds[LISTEN_SOCKETS_MAX];

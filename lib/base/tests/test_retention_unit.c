@@ -1,6 +1,7 @@
 /* test_retention_unit.c -- which numbers need a unit. */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <string.h>
 
 #include "lib/base/retention_unit.h"
@@ -22,7 +23,7 @@ static void test_small_numbers_need_a_unit(void **state)
     struct sti_err err;
     (void)state;
 
-    for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
+    for (size_t i = 0; i < countof(rows); i++) {
         assert_int_equal(retention_unit_check(rows[i][0], rows[i][1], &err), STI_E_CONFIG);
         assert_non_null(strstr(err.msg, rows[i][2]));
     }
@@ -38,7 +39,7 @@ static void test_other_values_pass(void **state)
         {"local.retention.ms", "1"}};
     (void)state;
 
-    for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
+    for (size_t i = 0; i < countof(rows); i++) {
         assert_int_equal(retention_unit_check(rows[i][0], rows[i][1], NULL), STI_OK);
     }
 }

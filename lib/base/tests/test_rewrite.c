@@ -5,6 +5,7 @@
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stdbool.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdint.h>
 #include <stdlib.h>
@@ -128,7 +129,7 @@ static void pieces_fill_holes_and_extend_the_file(void **state)
         spoil(4999);
         spoil(MIB);
 
-        assert_int_equal(rewrite_pieces(fd, pieces, sizeof pieces / sizeof *pieces, false), 0);
+        assert_int_equal(rewrite_pieces(fd, pieces, countof(pieces), false), 0);
         expect_all();
     }
 }

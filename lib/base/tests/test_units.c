@@ -2,6 +2,7 @@
  */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdint.h>
 #include <stdio.h>
@@ -54,7 +55,7 @@ static void test_numbers(void **state)
                 {"segments", "3", 3}};
     (void)state;
 
-    for (size_t i = 0; i < sizeof good / sizeof good[0]; i++) {
+    for (size_t i = 0; i < countof(good); i++) {
         int64_t value = -7;
         assert_true(units_parse(good[i].unit, good[i].text, &value));
         assert_int_equal(value, good[i].value);
@@ -76,7 +77,7 @@ static void test_refused_numbers(void **state)
                                          {NULL, "9223372036854775808"}};
     (void)state;
 
-    for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
+    for (size_t i = 0; i < countof(bad); i++) {
         int64_t value;
         assert_false(units_parse(bad[i][0], bad[i][1], &value));
     }
@@ -95,7 +96,7 @@ static void test_text(void **state)
                 {"s", 3600, "1h"},       {NULL, INT64_MIN, "-9223372036854775808"}};
     (void)state;
 
-    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+    for (size_t i = 0; i < countof(rows); i++) {
         char text[UNITS_TEXT_MAX];
         int64_t again;
         units_text(rows[i].unit, rows[i].value, text);
@@ -121,7 +122,7 @@ static void test_expected(void **state)
          "-1 or a size (such as 64k, 4M, 2G; a plain number counts bytes)"}};
     (void)state;
 
-    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+    for (size_t i = 0; i < countof(rows); i++) {
         char text[UNITS_EXPECTED_MAX];
         units_expected(rows[i].unit, rows[i].min, rows[i].max, text);
         assert_string_equal(text, rows[i].text);
@@ -201,19 +202,19 @@ static void test_times(void **state)
     int64_t value;
     (void)state;
 
-    for (size_t i = 0; i < sizeof good / sizeof good[0]; i++) {
+    for (size_t i = 0; i < countof(good); i++) {
         assert_true(units_time(good[i].text, now, &value));
         assert_int_equal(value, good[i].value);
     }
 
-    for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
+    for (size_t i = 0; i < countof(bad); i++) {
         assert_false(units_time(bad[i], now, &value));
     }
 
     assert_true(units_time_lacks_zone("2026-12-18 10:00"));
     assert_true(units_time_lacks_zone("10:00:00"));
     assert_false(units_time_lacks_zone("2026-02-30 10:00"));
-    for (size_t i = 0; i < sizeof good / sizeof good[0]; i++) {
+    for (size_t i = 0; i < countof(good); i++) {
         assert_false(units_time_lacks_zone(good[i].text));
     }
 }

@@ -2,6 +2,7 @@
 #include <setjmp.h>
 #include <signal.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdint.h>
 #include <sys/prctl.h>
@@ -17,7 +18,7 @@ static void test_a_size_of_zero_is_no_failure(void **state)
     (void)state;
     void *blocks[] = {xmalloc(0), xcalloc(0, 8), xcalloc(8, 0), xrealloc(xstrdup("text"), 0)};
 
-    for (size_t i = 0; i < sizeof blocks / sizeof *blocks; i++) {
+    for (size_t i = 0; i < countof(blocks); i++) {
         assert_non_null(blocks[i]);
         free(blocks[i]);
     }

@@ -1,6 +1,7 @@
 /* test_http2.c -- the server, called by gRPC's own client. */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -43,7 +44,7 @@ static void check_all_sizes(const char *path, uint32_t loops)
     service_start(&s, &conf);
     grpc_channel *channel = test_channel_new(s.port);
 
-    for (size_t i = 0; i < sizeof sizes / sizeof *sizes; i++) {
+    for (size_t i = 0; i < countof(sizes); i++) {
         uint8_t *data = pattern(sizes[i]);
         test_call_run(&call, channel, path, data, sizes[i]);
         assert_string_equal(call.text, "");

@@ -1,6 +1,7 @@
 /* test_policy.c -- rules of the HTTP ports that a client on this machine cannot reach. */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <string.h>
 
 #include "lib/httpd/login.h"
@@ -20,7 +21,7 @@ static void test_any_sign_of_a_browser_needs_a_known_host(void **state)
     (void)state;
 
     assert_true(httpd_host_is_safe(&program, &names));
-    for (size_t i = 0; i < sizeof signs / sizeof *signs; i++) {
+    for (size_t i = 0; i < countof(signs); i++) {
         struct httpd_head head = program;
         httpd_head_add(&head, signs[i][0], signs[i][1]);
         assert_false(httpd_host_is_safe(&head, &names));
@@ -47,7 +48,7 @@ static void test_a_page_without_a_referer_needs_the_same_origin_and_a_listed_hos
     (void)state;
 
     assert_int_equal(httpd_sender_of(&own, &origins), HTTPD_FROM_LISTED);
-    for (size_t i = 0; i < sizeof foreign / sizeof *foreign; i++) {
+    for (size_t i = 0; i < countof(foreign); i++) {
         assert_int_equal(httpd_sender_of(&foreign[i], &origins), HTTPD_FROM_FOREIGN);
     }
 }

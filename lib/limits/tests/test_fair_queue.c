@@ -1,6 +1,7 @@
 /* test_fair_queue.c -- the order in which tasks start, with a host that only records them. */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdint.h>
 
@@ -109,7 +110,7 @@ static void test_owners_in_one_bucket_alternate(void **state)
     (void)state;
 
     begin(&b, 1, 1, "");
-    for (; b.entered < sizeof entering / sizeof entering[0]; b.entered++) {
+    for (; b.entered < countof(entering); b.entered++) {
         b.all[b.entered].client_key = clients[entering[b.entered]];
         fair_queue_enter(&b.queue, &b.all[b.entered]);
     }

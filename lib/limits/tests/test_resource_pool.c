@@ -2,6 +2,7 @@
  * threads. */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdint.h>
 
@@ -191,7 +192,7 @@ static void test_owners(void **state)
     char owner[CLIENT_NAME_SIZE];
     (void)state;
 
-    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+    for (size_t i = 0; i < countof(rows); i++) {
         struct sti_request request = {.principal = rows[i].principal, .peer = rows[i].peer};
         client_name_of(&request, owner);
         assert_string_equal(owner, rows[i].owner);

@@ -1,6 +1,7 @@
 /* test_log.c -- the command log: round trip, every torn tail, every flipped bit, failing calls. */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdint.h>
 
@@ -239,7 +240,7 @@ static void test_flip_of_every_byte(void **state)
                                {1024, METALOG_FRAME_OVERHEAD + 3 * 104},
                                {1536, METALOG_FRAME_OVERHEAD + 704}};
 
-    for (size_t p = 0; p < sizeof parts / sizeof parts[0]; p++) {
+    for (size_t p = 0; p < countof(parts); p++) {
         for (size_t i = 0; i < parts[p][1]; i++) {
             char position[64];
             uint8_t *byte = &bytes[parts[p][0] + i];

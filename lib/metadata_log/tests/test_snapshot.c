@@ -1,6 +1,7 @@
 /* test_snapshot.c -- one snapshot file: round trip, every flipped bit, every cut, failing calls. */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdint.h>
 
@@ -115,7 +116,7 @@ static void test_large_and_empty(void **state)
 {
     (void)state;
     const size_t sizes[] = {0, 1, 65535, 65536, 65537, 1000003};
-    for (size_t i = 0; i < sizeof sizes / sizeof sizes[0]; i++) {
+    for (size_t i = 0; i < countof(sizes); i++) {
         size_t size = sizes[i];
         uint8_t *file;
         uint64_t len;
@@ -200,7 +201,7 @@ static void test_failing_calls_leave_nothing(void **state)
     (void)state;
     struct sti_err err;
     const enum fault_call calls[] = {FAULT_PWRITE, FAULT_PWRITE, FAULT_FDATASYNC, FAULT_RENAMEAT};
-    for (size_t i = 0; i < sizeof calls / sizeof calls[0]; i++) {
+    for (size_t i = 0; i < countof(calls); i++) {
         fault_set(calls[i], i == 1 ? 2 : 1, 1, i == 0 ? ENOSPC : EIO);
         assert_int_equal(take(&err), i == 0 ? STI_E_DISK_FULL : STI_E_IO);
         assert_non_null(strstr(err.msg, fx.name));

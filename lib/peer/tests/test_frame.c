@@ -2,6 +2,7 @@
  * frames are refused without reading past their end. */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdint.h>
 #include <stdio.h>
@@ -122,7 +123,7 @@ static void frames_are_read_again(void **state)
                                       response_frame(STI_E_OFFSET_OUT_OF_RANGE)};
     const char *const payloads[] = {"a payload", "", "", "an answer", ""};
 
-    for (size_t i = 0; i < sizeof frames / sizeof frames[0]; i++) {
+    for (size_t i = 0; i < countof(frames); i++) {
         uint8_t bytes[BYTES_MAX];
         size_t len = flatten(&frames[i], payloads[i], bytes);
         for (size_t step = 1; step <= len; step++) {

@@ -5,6 +5,7 @@
  */
 #include <arpa/inet.h>
 #include <ctype.h>
+#include <stdcountof.h>
 #include <strings.h>
 
 #include "lib/serde/calendar.h"
@@ -254,7 +255,7 @@ static const struct jsv_format formats[] = {
 
 const struct jsv_format *jsv_format_find(const char *name)
 {
-    for (size_t i = 0; i < sizeof formats / sizeof *formats; i++) {
+    for (size_t i = 0; i < countof(formats); i++) {
         if (strcmp(formats[i].name, name) == 0) {
             return &formats[i];
         }

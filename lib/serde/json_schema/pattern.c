@@ -7,6 +7,7 @@
  * Backtracking needs memory for each repetition of a group. If a long text exhausts that, PCRE2's DFA
  * matcher decides. It needs no such memory, but is slower, and has no back references.
  */
+#include <stdcountof.h>
 #include <stdlib.h>
 
 #include "streamit/minmax.h"
@@ -76,7 +77,7 @@ static const char *category_of(const char *name, size_t len)
                                            {"Control", "Cc"},
                                            {"Space_Separator", "Zs"}};
 
-    for (size_t i = 0; i < sizeof names / sizeof *names; i++) {
+    for (size_t i = 0; i < countof(names); i++) {
         if (strlen(names[i][0]) == len && memcmp(names[i][0], name, len) == 0) {
             return names[i][1];
         }

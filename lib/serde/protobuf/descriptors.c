@@ -8,6 +8,7 @@
 #include <ctype.h>
 #include <pthread.h>
 #include <search.h>
+#include <stdcountof.h>
 #include <strings.h>
 
 #include "lib/base/xalloc.h"
@@ -707,7 +708,7 @@ static void builtin_load(void)
         (void)file_read(builtin, wire_content(&file));
     }
 
-    for (size_t i = 0; i < sizeof special_types / sizeof *special_types; i++) {
+    for (size_t i = 0; i < countof(special_types); i++) {
         const char *name = special_types[i].name;
         struct proto_type *type = xcheck(type_find(builtin, "", 0, name, strlen(name)));
 

@@ -1,6 +1,7 @@
 /* test_json_schema.c -- validates JSON. In these texts, an apostrophe stands for a quote. */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -9,7 +10,7 @@
 #include "lib/serde/json_out.h"
 #include "lib/serde/json_schema/json_schema.h"
 
-#define COUNT_OF(array) (sizeof(array) / sizeof *(array))
+#define COUNT_OF(array) (countof(array))
 #define DRAFT_4         "'$schema':'http://json-schema.org/draft-04/schema#',"
 #define DRAFT_2019      "'$schema':'https://json-schema.org/draft/2019-09/schema',"
 #define DRAFT_2020      "'$schema':'https://json-schema.org/draft/2020-12/schema',"

@@ -2,6 +2,7 @@
  * tests/fuzz/fuzz_auth.c compares all other decisions with a linear search. */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdint.h>
 
@@ -28,7 +29,7 @@ static int setup(void **state)
     for (size_t i = 0; i < STI_METRIC_SHARDS; i++) {
         pthread_mutex_init(&acl.shards[i].mu, NULL);
     }
-    return acl_load(&acl, 1, entries, sizeof entries / sizeof entries[0], NULL);
+    return acl_load(&acl, 1, entries, countof(entries), NULL);
 }
 
 static int teardown(void **state)
@@ -109,7 +110,7 @@ static void test_hosts_are_compared_as_addresses(void **state)
                  {"localhost", "", false}};
     (void)state;
 
-    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         assert_int_equal(applies(cases[i].host, false, cases[i].peer), cases[i].applies);
         assert_int_equal(applies(cases[i].host, true, cases[i].peer), cases[i].applies);
     }
@@ -153,10 +154,10 @@ static void test_a_prefix_is_a_number_that_fits_its_address(void **state)
     struct acl_address address;
     (void)state;
 
-    for (size_t i = 0; i < sizeof valid / sizeof valid[0]; i++) {
+    for (size_t i = 0; i < countof(valid); i++) {
         assert_int_equal(acl_host_parse(valid[i], &address, NULL), STI_OK);
     }
-    for (size_t i = 0; i < sizeof invalid / sizeof invalid[0]; i++) {
+    for (size_t i = 0; i < countof(invalid); i++) {
         assert_int_equal(acl_host_parse(invalid[i], &address, NULL), STI_E_INVALID_ARGUMENT);
     }
 }
@@ -213,7 +214,7 @@ static void test_deny_rules_apply_while_anonymous_clients_are_allowed(void **sta
                  {"rule\tUser:anonymous\tgroup\tpay\tread\tdeny", false}};
     (void)state;
 
-    for (size_t i = 0; i < sizeof rules / sizeof rules[0]; i++) {
+    for (size_t i = 0; i < countof(rules); i++) {
         const char *entry = rules[i].entry;
         bool may = !rules[i].applies;
 
@@ -301,8 +302,8 @@ static void test_schemas_of_hidden_topics_need_a_rule_by_name(void **state)
         {"Cert:all", true}, {"Cert:most", false}, {"Cert:named", true}, {"Cert:prefix", false}};
     (void)state;
 
-    assert_int_equal(acl_load(&acl, 2, entries, sizeof entries / sizeof *entries, NULL), STI_OK);
-    for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
+    assert_int_equal(acl_load(&acl, 2, entries, countof(entries), NULL), STI_OK);
+    for (size_t i = 0; i < countof(rows); i++) {
         const struct sti_request request = {.principal = rows[i].principal};
         int rc = acl_authorize(&acl, &request, STI_OP_READ, STI_RESOURCE_TOPIC, "_schemas", NULL);
         assert_int_equal(rc == STI_OK, rows[i].reads);

@@ -2,6 +2,7 @@
  * function itself, with the keys in a file. */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdint.h>
 
@@ -148,7 +149,7 @@ static void test_claims_are_checked(void **state)
         "[]"};
     (void)state;
 
-    for (size_t i = 0; i < sizeof refused / sizeof *refused; i++) {
+    for (size_t i = 0; i < countof(refused); i++) {
         assert_int_equal(bearer(sign(OLD, refused[i])), STI_E_UNAUTHENTICATED);
     }
 
@@ -270,7 +271,7 @@ static void test_a_flood_uses_up_the_time_of_its_address_only(void **state)
     /* The hash of addresses is random, so one of them may share the slot of the flood. */
     static const char *const others[] = {"10.0.0.2:1", "10.0.0.3:1", "10.0.0.4:1"};
     int served = 0;
-    for (size_t i = 0; i < sizeof others / sizeof *others; i++) {
+    for (size_t i = 0; i < countof(others); i++) {
         peer = others[i];
         served += bearer(sign(OLD, VALID)) == STI_OK;
     }

@@ -2,6 +2,7 @@
  * (programs/conformance/assignment) checks the totals and the number of moves. */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdint.h>
 
@@ -90,11 +91,11 @@ static void test_topics_stay_spread_while_members_come_and_go(void **state)
     (void)state;
     static const uint32_t sizes[] = {1, 3, 8, 12, SIZE_MOST};
     static const uint32_t counts[] = {1, 2, 3, 4, 5, 6, 5, 4, 2, 5, 1, 4, 3, 6, 2};
-    enum { SIZES = sizeof sizes / sizeof sizes[0] };
+    enum { SIZES = countof(sizes) };
     for (uint32_t i = 0; i < SIZES * SIZES * SIZES; i++) {
         struct group g;
         begin(&g, sizes[i % SIZES], sizes[i / SIZES % SIZES], sizes[i / SIZES / SIZES]);
-        for (size_t k = 0; k < sizeof counts / sizeof counts[0]; k++) {
+        for (size_t k = 0; k < countof(counts); k++) {
             assert_in_range(assign(&g, counts[k]), 0, 3);
         }
     }

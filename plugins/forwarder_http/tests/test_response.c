@@ -1,6 +1,7 @@
 /* test_response.c -- what forwarder_http reads from the headers and the body of a response. */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <string.h>
 
@@ -29,7 +30,7 @@ static void test_retry_after_is_at_most_an_hour(void **state)
                 {"Fri, 31 Dec 9999 23:59:59 GMT", HOUR_S}};
     (void)state;
 
-    for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
+    for (size_t i = 0; i < countof(rows); i++) {
         assert_int_equal(hook_retry_after_s(rows[i].text, NULL, NOON_S), rows[i].seconds);
         assert_int_equal(hook_retry_after_s(rows[i].text, "no date", NOON_S), rows[i].seconds);
         assert_int_equal(hook_retry_after_s(rows[i].text, NOON, 0), rows[i].seconds);

@@ -2,6 +2,7 @@
  * call. */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdint.h>
 
@@ -460,7 +461,7 @@ static void test_commands_that_are_not_applied(void **state)
     localmeta_store_close(&fx.store);
 
     const int verdicts[] = {STI_E_ALREADY_EXISTS, STI_E_UNKNOWN_TOPIC, STI_E_INVALID_ARGUMENT};
-    for (size_t i = 0; i < sizeof verdicts / sizeof verdicts[0]; i++) {
+    for (size_t i = 0; i < countof(verdicts); i++) {
         fx.model = (struct model){.verdict = verdicts[i]};
         assert_int_equal(localmeta_store_open(&fx.store, fx.data_dir, "local", RESERVE, &model_fsm,
                                               &fx.model, &fx.err),
@@ -470,7 +471,7 @@ static void test_commands_that_are_not_applied(void **state)
     }
 
     const int failures[] = {STI_E_UNSUPPORTED, STI_E_DATA_LOSS, STI_E_NO_MEMORY};
-    for (size_t i = 0; i < sizeof failures / sizeof failures[0]; i++) {
+    for (size_t i = 0; i < countof(failures); i++) {
         fx.model = (struct model){.fatal = failures[i]};
         assert_int_equal(localmeta_store_open(&fx.store, fx.data_dir, "local", RESERVE, &model_fsm,
                                               &fx.model, &fx.err),

@@ -4,6 +4,7 @@
  */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdint.h>
 
@@ -223,7 +224,7 @@ static void test_a_first_start_waits_only_for_a_call(void **state)
                  {"localhost2", 3000}};
     (void)state;
 
-    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         struct cluster *cluster = watched(1, 3);
         for (unsigned n = 0; n < 3; n++) {
             struct node *node = &cluster->nodes[n];

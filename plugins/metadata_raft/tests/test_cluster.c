@@ -5,6 +5,7 @@
  */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdint.h>
 
@@ -747,7 +748,7 @@ static void test_elections_succeed_on_slow_disks(void **state)
     } cases[] = {{3, 0x6}, {3, 0x2}, {3, 0x4}, {5, 0x1e}, {5, 0x18}};
     (void)state;
 
-    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         for (enum leader_failure failure = 0; failure < LEADER_FAILURES; failure++) {
             struct cluster *cluster = formed(cases[i].voters, cases[i].voters, cases[i].voters);
             assert_int_equal(cluster_leader(cluster)->id, 1);
@@ -1016,7 +1017,7 @@ static void test_votes_follow_the_racks(void **state)
     } cases[] = {{"aabbcc", "abc"}, {"aaabbc", "abc"}, {"aaabbb", "aab"}, {"aaabbc", "aabbc"}};
     (void)state;
 
-    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         struct cluster *cluster = start_with_voters(i + 1, 6, (unsigned)strlen(cases[i].voting));
         struct node *leader = cluster_leader(cluster);
         const struct quorum *quorum = leader->metadata;

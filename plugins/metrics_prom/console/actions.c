@@ -10,6 +10,7 @@
 #include "internal.h"
 
 #include <fnmatch.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 
 #include "lib/base/assert.h"
@@ -481,7 +482,7 @@ static const struct action {
 
 static const struct action *action_find(const char *what)
 {
-    for (size_t i = 0; i < sizeof actions / sizeof actions[0]; i++) {
+    for (size_t i = 0; i < countof(actions); i++) {
         if (strcmp(actions[i].what, what) == 0) {
             return &actions[i];
         }

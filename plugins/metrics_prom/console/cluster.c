@@ -2,6 +2,7 @@
 #include "internal.h"
 
 #include <math.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -13,7 +14,7 @@ static const char *name_of(const char *const *names, size_t count, int index)
     return index >= 0 && (size_t)index < count ? names[index] : "unknown";
 }
 
-#define NAME_OF(names, index) name_of((names), sizeof(names) / sizeof *(names), (index))
+#define NAME_OF(names, index) name_of((names), countof(names), (index))
 
 static json_t *ids(const int32_t *nodes, uint32_t count)
 {

@@ -3,6 +3,7 @@
 
 #include <errno.h>
 #include <fnmatch.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
@@ -332,7 +333,7 @@ static int authenticate(struct console_query *q, struct sti_err *err)
 static void dispatch(struct console_query *q)
 {
     const struct sti_host *host = q->console->host;
-    size_t i = 0, count = sizeof handlers / sizeof handlers[0];
+    size_t i = 0, count = countof(handlers);
     while (i < count && strcmp(handlers[i].what, q->what) != 0) {
         i++;
     }

@@ -3,6 +3,7 @@
  */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdint.h>
 
@@ -548,7 +549,7 @@ static void test_local(void **state)
                                       NULL};
     (void)state;
 
-    for (size_t i = 0; i < sizeof good / sizeof good[0]; i++) {
+    for (size_t i = 0; i < countof(good); i++) {
         assert_true(is_local("127.0.0.1", good[i], false));
         assert_true(is_local("::1", good[i], false));
         assert_true(is_local("::ffff:127.0.0.1", good[i], false));
@@ -558,7 +559,7 @@ static void test_local(void **state)
         assert_false(is_local("fe80::1", good[i], false));
     }
 
-    for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
+    for (size_t i = 0; i < countof(bad); i++) {
         assert_false(is_local("127.0.0.1", bad[i], false));
     }
 }

@@ -1,6 +1,7 @@
 /* test_pages.c -- exposition, read back strictly, and the states of /ready, without HTTP. */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdint.h>
 
@@ -100,7 +101,7 @@ static void test_histograms(void **state)
     fake.metrics = metrics;
 
     const uint64_t values[] = {0, 1, 2, 3, 4, 1000, UINT64_C(1) << 40};
-    for (size_t i = 0; i < sizeof values / sizeof values[0]; i++) {
+    for (size_t i = 0; i < countof(values); i++) {
         sti_histogram_record(&bytes, values[i]);
     }
 
@@ -205,7 +206,7 @@ static void test_unknown_paths_and_methods(void **state)
     (void)state;
     const char *const paths[] = {"",         "/",       "/console.js", "/metrics/",
                                  "/METRICS", "/readyz", "/../live"};
-    for (size_t i = 0; i < sizeof paths / sizeof paths[0]; i++) {
+    for (size_t i = 0; i < countof(paths); i++) {
         check_page("GET", paths[i], 404,
                    "Not found. Pages: /, /metrics, /live, /ready, /in-sync and /version.\n");
     }

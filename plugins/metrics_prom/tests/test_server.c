@@ -2,6 +2,7 @@
  * clients. */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdint.h>
 
@@ -224,8 +225,8 @@ static void test_a_foreign_name_gets_only_the_probes(void **state)
                                            {"/live", " 200 "}};
 
     fake.conditions = conditions;
-    for (size_t i = 0; i < sizeof hosts / sizeof hosts[0]; i++) {
-        for (size_t k = 0; k < sizeof paths / sizeof paths[0]; k++) {
+    for (size_t i = 0; i < countof(hosts); i++) {
+        for (size_t k = 0; k < countof(paths); k++) {
             char request[256];
             snprintf(request, sizeof request, "GET %s HTTP/1.0\r\n%s\r\n", paths[k][0], hosts[i]);
             char *response = ask(request);
@@ -264,17 +265,17 @@ static void test_host_names(void **state)
     struct httpd_names open = {.machine = "alpha", .address = "bound.example"}, listed = open;
 
     listed.more = (struct sti_option_strings){.items = option, .count = 2};
-    for (size_t i = 0; i < sizeof own / sizeof own[0]; i++) {
+    for (size_t i = 0; i < countof(own); i++) {
         assert_true(httpd_names_accept(&local, own[i], false));
         assert_true(httpd_names_accept(&listed, own[i], false));
     }
 
-    for (size_t i = 0; i < sizeof services / sizeof services[0]; i++) {
+    for (size_t i = 0; i < countof(services); i++) {
         assert_true(httpd_names_accept(&open, services[i], false));
         assert_false(httpd_names_accept(&local, services[i], false));
     }
 
-    for (size_t i = 0; i < sizeof foreign / sizeof foreign[0]; i++) {
+    for (size_t i = 0; i < countof(foreign); i++) {
         assert_false(httpd_names_accept(&local, foreign[i], true));
         assert_false(httpd_names_accept(&listed, foreign[i], true));
         assert_false(httpd_names_accept(&open, foreign[i], false));
@@ -298,7 +299,7 @@ static void test_garbage_costs_the_sender_only(void **state)
         "GET /live HTTP/1.1\r\nContent-Length: -1\r\n\r\n",
         "GET /live HTTP/1.1\r\nHost: x\r\n\r\n\x01\x02\x03 rubbish \r\n\r\n"};
 
-    for (size_t i = 0; i < sizeof nonsense / sizeof nonsense[0]; i++) {
+    for (size_t i = 0; i < countof(nonsense); i++) {
         int fd = dial();
         send_all(fd, nonsense[i], strlen(nonsense[i]));
         (void)shutdown(fd, SHUT_WR);

@@ -1,4 +1,6 @@
 /* test_slow_follower.c -- which followers the leaders report as slow, and name in a timeout. */
+#include <stdcountof.h>
+
 #include "../isr.h"
 #include "world_internal.h"
 
@@ -115,7 +117,7 @@ static void test_no_report_unless_one_follower_is_the_cause(void **state)
     };
     (void)state;
 
-    for (size_t i = 0; i < sizeof sync_ms / sizeof *sync_ms; i++) {
+    for (size_t i = 0; i < countof(sync_ms); i++) {
         struct world *w = start((struct world_conf){.nodes = 3, .partitions = 1, .durable = true});
         for (int node = 0; node < 3; node++) {
             w->sync_us[node] = sync_ms[i][node] * MS;

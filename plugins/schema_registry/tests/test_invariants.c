@@ -9,6 +9,8 @@
  */
 #include "world.h"
 
+#include <stdcountof.h>
+
 enum {
     SUBJECTS = 3,
     CLIENTS = 6,
@@ -167,7 +169,7 @@ static void client_begin(struct client *client)
     char target[96];
 
     *client = (struct client){.is_busy = true, .since = world.committed, .since_us = world.now_us};
-    client->action = actions[world_below(sizeof actions / sizeof actions[0])];
+    client->action = actions[world_below(countof(actions))];
     client->node = (int)world_below(WORLD_NODES);
     client->subject = (int)world_below(SUBJECTS);
     client->permanent = world_below(2) == 0;

@@ -8,6 +8,7 @@
  */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdint.h>
 
@@ -79,7 +80,7 @@ static void test_all_verdicts_are_met(void **state)
         const char *type = json_string_value(json_object_get(row, "type"));
         assert_non_null(type);
 
-        for (size_t i = 0; i < sizeof formats / sizeof *formats; i++) {
+        for (size_t i = 0; i < countof(formats); i++) {
             if (strcmp(formats[i]->name, type) == 0) {
                 count++;
                 wrong += !agrees(formats[i], row);

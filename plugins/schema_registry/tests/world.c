@@ -1,6 +1,8 @@
 /* world.c -- see world.h. */
 #include "world.h"
 
+#include <stdcountof.h>
+
 #include "streamit/option.h"
 
 extern const struct sti_plugin sti_plugin_schema_registry;
@@ -578,7 +580,7 @@ static void host_random(void *ctx, void *buffer, size_t len)
 static void host_post(void *ctx, struct sti_task *task)
 {
     struct world_node *node = ctx;
-    EXPECT(node->task_count < sizeof node->tasks / sizeof node->tasks[0]);
+    EXPECT(node->task_count < countof(node->tasks));
     node->tasks[node->task_count++] = task;
 }
 

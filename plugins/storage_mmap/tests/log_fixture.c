@@ -3,6 +3,7 @@
 
 #include <dirent.h>
 #include <fcntl.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -74,7 +75,7 @@ static void list_adopt(const struct fixture *fx, const char *topic, const char *
     uint8_t *data = fixture_slurp(path, &len);
     data[len] = '\0';
     if (sti_recovery_point_parse((char *)data, len, &point, &at, NULL, NULL) == STI_OK) {
-        assert_true(point.segment_count <= sizeof entries / sizeof *entries);
+        assert_true(point.segment_count <= countof(entries));
         for (uint32_t i = 0; i < point.segment_count; i++) {
             assert_true(sti_recovery_segment_next((char *)data, &at, &entries[i]));
         }

@@ -11,6 +11,7 @@
 #include <fcntl.h>
 #include <glob.h>
 #include <inttypes.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -349,7 +350,7 @@ static void test_cuts(void **unused)
 
     make_both(&dirty);
     for (enum ending ending = CLEAN; ending < ENDINGS; ending++) {
-        for (size_t i = 0; i < 2 * sizeof keeps / sizeof keeps[0]; i++) {
+        for (size_t i = 0; i < 2 * countof(keeps); i++) {
             int segment = i % 2 == 0 ? 1 : 2, whole = keeps[i / 2] / LEN;
             int first = segment * PER_SEGMENT, behind = first + batches_of(segment);
             prepare(ending);
@@ -981,8 +982,8 @@ static void test_leftovers(void **unused)
 
     make_both(&dirty);
     for (enum ending ending = CLEAN; ending < ENDINGS; ending++) {
-        for (size_t i = 0; i < sizeof names / sizeof names[0]; i++) {
-            for (size_t k = 0; k < sizeof texts / sizeof texts[0]; k++) {
+        for (size_t i = 0; i < countof(names); i++) {
+            for (size_t k = 0; k < countof(texts); k++) {
                 prepare(ending);
                 fixture_path(&fx, "k", names[i], path, sizeof path);
                 fixture_spill(path, texts[k], strlen(texts[k]));
@@ -1045,7 +1046,7 @@ static void test_set_aside(void **unused)
     close_k(part);
     assert_int_equal(fixture_open(&fx, "k", both, &part, &state), STI_E_ALREADY_EXISTS);
 
-    for (size_t i = 0; i < sizeof marks / sizeof marks[0]; i++) {
+    for (size_t i = 0; i < countof(marks); i++) {
         glob_t found;
         size_t len;
         prepare(CLEAN);

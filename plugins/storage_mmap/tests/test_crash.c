@@ -11,6 +11,7 @@
 #include <fcntl.h>
 #include <signal.h>
 #include <stdatomic.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -234,7 +235,7 @@ static void while_something_is_taken_back(void **state)
         {"segment.append.undo_write", "segment.append.after_write", 12},
     };
 
-    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         for (unsigned fails = 1; fails < cases[i].fails_max; fails++) {
             for (unsigned nth = 1; nth < 5 && die_at(cases[i].point, nth, cases[i].fails, fails);
                  nth++) {
@@ -306,7 +307,7 @@ static void in_recovery_at_every_point(void **state)
         {"remove.after_rename", 1, false},
     };
 
-    for (size_t i = 0; i < sizeof left / sizeof *left; i++) {
+    for (size_t i = 0; i < countof(left); i++) {
         /* With sanitizers a fork is slow, so each state of the log meets every fourth point. */
         unsigned step = STREAMIT_SANITIZED ? 4 : 1;
         for (unsigned p = (unsigned)i % step; p < points.count; p += step) {

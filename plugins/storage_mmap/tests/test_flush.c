@@ -6,6 +6,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <pthread.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -630,7 +631,7 @@ static void test_only_closed_segments_without_readers_leave_the_cache(void **sta
         uint32_t flags, batches, drops;
     } steps[] = {{STI_APPEND_NO_READERS, 1, 0}, {STI_APPEND_NO_READERS, 16, 1}, {0, 16, 0}};
 
-    for (size_t i = 0; i < sizeof steps / sizeof *steps; i++) {
+    for (size_t i = 0; i < countof(steps); i++) {
         cache_drops = 0;
         fx.append_flags = steps[i].flags;
         append(part->written_end, steps[i].batches); /* a segment holds 16 */

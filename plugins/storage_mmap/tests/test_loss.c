@@ -5,6 +5,7 @@
  * unsynced bytes. Fault points count what the writer has synced.
  */
 #include <errno.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -417,7 +418,7 @@ static void test_a_cut_is_synced_before_an_append(void **unused)
         int32_t policy, epoch, syncs;
     } cases[] = {{STI_FLUSH_ONROLL, 0, 1}, {STI_FLUSH_ONROLL, 1, 0}, {STI_FLUSH_COMMIT, 1, 1}};
 
-    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         struct sti_storage_partition *part = filled("t", BATCHES, NULL);
         struct sti_storage_settings settings = fx.settings;
         assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
@@ -589,7 +590,7 @@ static void test_a_corrupt_note_costs_nothing(void **unused)
                                          "0\n2\n5 0\n2 16\n",
                                          "1\n1\n0 0\n",
                                          "0\n4\n0 0\n2 16\n5 32\n9 4000\n"};
-    for (size_t i = 0; i < sizeof others / sizeof *others; i++) {
+    for (size_t i = 0; i < countof(others); i++) {
         fixture_copy_folder(&fx, "t", "k");
         note_epochs("k", others[i]);
         assert_opens("k", STI_OK, 2 * BATCHES, 0, 0);

@@ -2,6 +2,7 @@
 #include <dirent.h>
 #include <fcntl.h>
 #include <limits.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <string.h>
 #include <strings.h>
@@ -160,7 +161,7 @@ static void test_a_folder_without_a_topic_id_is_not_taken(void **unused)
     (void)unused;
 
     create_with_records("orders");
-    for (size_t i = 0; i < sizeof files / sizeof *files; i++) {
+    for (size_t i = 0; i < countof(files); i++) {
         fixture_path(&fx, "orders", files[i], path, sizeof path);
         assert_int_equal(unlink(path), 0);
     }

@@ -2,6 +2,7 @@
 #include <dirent.h>
 #include <errno.h>
 #include <limits.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -374,7 +375,7 @@ static void test_an_incomplete_list_of_partitions_fails(void **state)
     (void)state;
 
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
-    for (size_t i = 0; i < sizeof points / sizeof *points; i++) {
+    for (size_t i = 0; i < countof(points); i++) {
         unsigned count = 0;
         fault_begin(points[i], 1, UINT_MAX);
         assert_int_equal(fx.api->list(fx.self, count_partition, &count, NULL), STI_E_IO);
@@ -427,7 +428,7 @@ static void test_a_read_that_may_wait_always_completes(void **state)
     (void)state;
 
     add_segment(0, 3);
-    for (size_t i = 0; i < sizeof errors / sizeof *errors; i++) {
+    for (size_t i = 0; i < countof(errors); i++) {
         pread_error = errors[i];
         int rc = fixture_read(&fx, part, 1, 3, LEN, 0, &read);
         pread_error = 0;

@@ -6,6 +6,7 @@
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -684,7 +685,7 @@ static void test_truncation_interrupted(void **unused)
         {"truncate.before_cut", true, 31, 239},  {"truncate.before_cut", false, 31, 239},
         {"truncate.after_cut", true, 30, 30},    {"truncate.after_cut", false, 30, 30}};
 
-    for (size_t p = 0; p < sizeof cases / sizeof cases[0]; p++) {
+    for (size_t p = 0; p < countof(cases); p++) {
         struct sti_storage_partition *part, *copy;
         struct sti_storage_state state = {.struct_size = sizeof state};
         struct fixture_read read;
@@ -767,7 +768,7 @@ static void test_blobs(void **unused)
 
     static const char *const bad[] = {
         "", "..", "a/b", "A", "recovery-point", "x.log", "x.tmp", "00000000000000000007.start"};
-    for (size_t i = 0; i < sizeof bad / sizeof *bad; i++) {
+    for (size_t i = 0; i < countof(bad); i++) {
         assert_int_equal(fx.api->blob_put(part, bad[i], "x", 1, NULL), STI_E_INVALID_ARGUMENT);
     }
 
@@ -895,7 +896,7 @@ static void test_offset_texts(void **state)
     assert_true(dir_fd >= 0);
     assert_true(snprintf(path, sizeof path, "%s/offset", fx.dir) < (int)sizeof path);
 
-    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         int64_t offset = -1;
         fixture_spill(path, cases[i].text, strlen(cases[i].text));
         assert_int_equal(seglog_offset_read(dir_fd, "offset", &offset), cases[i].offset >= 0);

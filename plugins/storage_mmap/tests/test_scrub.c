@@ -5,6 +5,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <pthread.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -470,7 +471,7 @@ static void test_flip_every_byte_class(void **state)
     (void)state;
 
     fill("t");
-    for (size_t i = 0; i < sizeof bytes / sizeof *bytes; i++) {
+    for (size_t i = 0; i < countof(bytes); i++) {
         int64_t batch = PER_SEGMENT + 7; /* the eighth of segment 1 */
         off_t pos = 7 * LEN + bytes[i];
         uint8_t mask = bytes[i] == 15 ? 1 : 0x41; /* an epoch that falls, one that is too new */
@@ -498,7 +499,7 @@ static void test_flip_every_byte_class(void **state)
         assert_int_equal(fx.corrupt_count, 1);
     }
 
-    assert_int_equal(metric("streamit_storage_scrub_damaged_total"), sizeof bytes / sizeof *bytes);
+    assert_int_equal(metric("streamit_storage_scrub_damaged_total"), countof(bytes));
     assert_int_equal(fixture_append_epoch(&fx, part, END, 1, 10, 1, 1, EPOCH, NULL), STI_OK);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
@@ -711,7 +712,7 @@ static void test_note_is_not_believed_blindly(void **state)
     fill("t");
     fixture_path(&fx, "t", STI_FILE_DAMAGE, path, sizeof path);
 
-    for (size_t i = 0; i < sizeof texts / sizeof *texts; i++) {
+    for (size_t i = 0; i < countof(texts); i++) {
         int fd = open(path, O_WRONLY | O_CREAT | O_TRUNC, 0640);
         assert_int_equal(write(fd, texts[i], strlen(texts[i])), strlen(texts[i]));
         close(fd);

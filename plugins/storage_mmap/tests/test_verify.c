@@ -4,6 +4,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <pthread.h>
+#include <stdcountof.h>
 #include <string.h>
 #include <unistd.h>
 
@@ -132,8 +133,8 @@ static void test_a_reader_finds_corruption(void **state)
 {
     static const unsigned bytes[] = {BASE_OFFSET, LENGTH, LAST_OFFSET};
     static const int64_t offsets[] = {5, END - 3};
-    for (size_t i = 0; i < sizeof bytes / sizeof *bytes; i++) {
-        for (size_t k = 0; k < sizeof offsets / sizeof *offsets; k++) {
+    for (size_t i = 0; i < countof(bytes); i++) {
+        for (size_t k = 0; k < countof(offsets); k++) {
             int64_t at = offsets[k];
             flip(at, bytes[i]);
 
@@ -210,8 +211,8 @@ static void test_no_reader_gets_a_wrong_checksum(void **state)
     static const int64_t offsets[] = {0, 5, PER_SEGMENT - 1, PER_SEGMENT, END - 3};
     static const uint64_t sizes[] = {0, 3 * LEN + 100, 1 << 20};
 
-    for (size_t i = 0; i < sizeof offsets / sizeof *offsets; i++) {
-        for (size_t k = 0; k < 2 * (sizeof sizes / sizeof *sizes); k++) {
+    for (size_t i = 0; i < countof(offsets); i++) {
+        for (size_t k = 0; k < 2 * countof(sizes); k++) {
             reopen();
             flip(offsets[i], i % 2 == 0 ? RECORD : CRC);
             expect_all_but(offsets[i], sizes[k / 2], k % 2 == 0 ? 0 : STI_READ_MEMORY);

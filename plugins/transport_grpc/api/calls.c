@@ -1,4 +1,5 @@
 /* calls.c -- the table of methods, and the events of their calls. */
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -151,7 +152,7 @@ const struct rpc_method rpc_methods[] = {
     {.path = "", .label = "nested"},
     {.label = "unknown"}};
 
-enum { RPC_METHODS = sizeof rpc_methods / sizeof *rpc_methods };
+enum { RPC_METHODS = countof(rpc_methods) };
 const size_t rpc_method_count = RPC_METHODS;
 const struct rpc_method *const rpc_nested_method = &rpc_methods[RPC_METHODS - 2];
 

@@ -1,6 +1,8 @@
 /* api_versions.c -- the APIs that are served, and ApiVersions, which lists them. */
 #include "api_versions.h"
 
+#include <stdcountof.h>
+
 #include "metadata_view.h"
 #include "producer_failover.h"
 
@@ -90,7 +92,7 @@ const struct kafka_served kafka_served[] = {
 };
 /* clang-format on */
 
-const size_t kafka_served_count = sizeof kafka_served / sizeof *kafka_served;
+const size_t kafka_served_count = countof(kafka_served);
 
 const struct kafka_served *kafka_served_find(int16_t key)
 {

@@ -2,6 +2,7 @@
  * broker's. */
 #include "config_names.h"
 
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -70,7 +71,7 @@ const struct kafka_config_name kafka_group_config_names[] = {
     {"share.session.timeout.ms", NULL, KAFKA_CONFIG_INT, 0},
     {NULL, NULL, 0, 0}};
 
-_Static_assert(sizeof kafka_config_names / sizeof *kafka_config_names <= KAFKA_CONFIGS_MAX,
+_Static_assert(countof(kafka_config_names) <= KAFKA_CONFIGS_MAX,
                "AlterConfigs adds an entry for each setting");
 
 static const struct kafka_config_name *find(const struct kafka_config_name *names, const char *key)

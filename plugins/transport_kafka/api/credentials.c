@@ -3,6 +3,7 @@
  * Both respond once for each user, and refuse a user that is named twice. The names are sorted to
  * find those, on the executor.
  */
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -40,7 +41,7 @@ static void on_verifier(void *arg, const char *name, const struct sti_verifier *
         user->name = kafka_access_text(access, "", name, "");
     }
 
-    if (user->count < sizeof user->infos / sizeof *user->infos) {
+    if (user->count < countof(user->infos)) {
         user->infos[user->count].iterations = verifier->iterations;
         user->infos[user->count++].mechanism =
             strcmp(verifier->mechanism, STI_SCRAM_SHA_256) == 0 ? SHA_256 : SHA_512;

@@ -3,6 +3,7 @@
  * Each resource is one step, which reserves its memory first. A broker shows the defaults of topics
  * and some options under Kafka's names. The default broker shows only what was set for the cluster.
  */
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -197,7 +198,7 @@ static void option_add(struct description *d, const char *name, int8_t type, con
 
 static void visit_option(void *arg, const struct sti_topic_config *option)
 {
-    for (size_t i = 0; i < sizeof options / sizeof *options; i++) {
+    for (size_t i = 0; i < countof(options); i++) {
         if (strcmp(options[i].option, option->key) != 0) {
             continue;
         }

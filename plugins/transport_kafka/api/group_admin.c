@@ -6,6 +6,7 @@
  */
 #include "group_call.h"
 
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <strings.h>
 
@@ -319,7 +320,7 @@ static bool filter_passes(struct filter *filter, const char *name)
         passes = strcasecmp(filter->names[i], name) == 0;
     }
 
-    if (filter->tested_count < sizeof filter->tested / sizeof *filter->tested) {
+    if (filter->tested_count < countof(filter->tested)) {
         filter->tested[filter->tested_count] = name;
         filter->passes[filter->tested_count++] = passes;
     }

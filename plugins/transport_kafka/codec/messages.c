@@ -2,6 +2,7 @@
 #include "messages.h"
 
 #include <stdckdint.h>
+#include <stdcountof.h>
 
 #include "members.h"
 
@@ -34,7 +35,7 @@
 #define KAFKA_STRUCT(s, ...) \
     static const struct kafka_field s##_fields[] = {KAFKA_EACH(FIELD, s, __VA_ARGS__)}; \
     const struct kafka_type kafka_##s##_type = { \
-        s##_fields, sizeof s##_fields / sizeof s##_fields[0], sizeof(struct kafka_##s), false};
+        s##_fields, countof(s##_fields), sizeof(struct kafka_##s), false};
 #define KAFKA_API(title, api, ...) \
     const struct kafka_schema kafka_schema_##api = { \
         #title, &kafka_##api##_request_type, &kafka_##api##_response_type, __VA_ARGS__};

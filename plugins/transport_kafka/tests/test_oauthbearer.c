@@ -1,6 +1,7 @@
 /* test_oauthbearer.c -- valid, invalid and truncated messages of SASL OAUTHBEARER. */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdint.h>
 
@@ -21,7 +22,7 @@ static void test_sasl_messages(void **state)
     struct kafka_oauthbearer out;
     (void)state;
 
-    for (size_t i = 0; i < sizeof invalid / sizeof *invalid; i++) {
+    for (size_t i = 0; i < countof(invalid); i++) {
         assert_false(kafka_oauthbearer_parse(invalid[i], strlen(invalid[i]), &out));
     }
 

@@ -2,6 +2,7 @@
  * refused as lines. */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -140,7 +141,7 @@ static void test_each_way_to_save_a_table_gives_the_same_records(void **state)
     const char *records = "{`id`:`007`,`name`:`Zoë`}\n{`id`:`8`,`name`:``}\n";
     (void)state;
 
-    for (size_t i = 0; i < sizeof files / sizeof *files; i++) {
+    for (size_t i = 0; i < countof(files); i++) {
         expect_csv(files[i], records, NULL);
     }
     expect_with(CSV(.csv.columns = "id,name"), "007;Zoë\n8;\n", records, NULL);
@@ -341,7 +342,7 @@ static void test_other_files_are_refused_before_their_first_line(void **state)
     };
     (void)state;
 
-    for (size_t i = 0; i < sizeof files / sizeof *files; i++) {
+    for (size_t i = 0; i < countof(files); i++) {
         expect_with(LINES(), files[i][0], "", files[i][1]);
     }
     expect_with(CSV(), files[0][0], "", "gzip");
@@ -370,7 +371,7 @@ static void test_texts_that_only_look_alike_are_lines(void **state)
     };
     (void)state;
 
-    for (size_t i = 0; i < sizeof files / sizeof *files; i++) {
+    for (size_t i = 0; i < countof(files); i++) {
         char records[64] = "";
         for (size_t k = 0; files[i][k] != '\0'; k++) {
             records[k] = files[i][k] == '"' ? '`' : files[i][k];

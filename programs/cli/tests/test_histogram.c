@@ -1,6 +1,7 @@
 /* test_histogram.c -- tests the error bound of 1/64, quantiles and merges. */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -78,7 +79,7 @@ static void test_the_bound_holds_up_to_the_largest_value(void **state)
     for (unsigned bit = 0; bit < 64; bit++) {
         uint64_t low = UINT64_C(1) << bit, high = low + (low - 1);
         const uint64_t values[] = {low, low + low / 3, high - low / 5, high};
-        for (size_t i = 0; i < sizeof values / sizeof *values; i++) {
+        for (size_t i = 0; i < countof(values); i++) {
             struct histogram *h = calloc(1, sizeof *h);
             histogram_add(h, values[i], 3);
             histogram_record(h, UINT64_MAX);

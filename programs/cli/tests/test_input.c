@@ -4,6 +4,7 @@
 #include <fcntl.h>
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -181,7 +182,7 @@ static void test_json_that_is_no_record_is_refused(void **state)
     struct input_options options = {.path = path, .form = INPUT_JSON, .keep_partitions = true};
     (void)state;
 
-    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         char text[200];
         (void)snprintf(text, sizeof text, "{\"partition\":0,\"value\":\"v\"}\n%s\n", cases[i].line);
         open_text(&options, text, 10);

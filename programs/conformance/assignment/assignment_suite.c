@@ -7,6 +7,7 @@
 #include "streamit/assignment.h"
 
 #include <pthread.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -641,5 +642,5 @@ const struct conform_suite conform_assignment_suite = {.name = "assignment",
                                                        .major = STI_ASSIGNMENT_MAJOR,
                                                        .minor_min = 0,
                                                        .cases = cases,
-                                                       .case_count = sizeof cases / sizeof cases[0],
+                                                       .case_count = countof(cases),
                                                        .cap_names = cap_names};

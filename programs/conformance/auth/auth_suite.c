@@ -7,6 +7,7 @@
 
 #include <pthread.h>
 #include <stdatomic.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -457,7 +458,7 @@ static void case_invalid(struct conform *conform)
     const int add = STI_ACCESS_ADD_ACLS, invalid = STI_E_INVALID_ARGUMENT;
 
     (void)begin_with_alice(conform);
-    for (size_t i = 0; i < sizeof names / sizeof names[0]; i++) {
+    for (size_t i = 0; i < countof(names); i++) {
         CONFORM_STATUS(user(STI_ACCESS_CREATE_USER, names[i], PASSWORD), invalid);
         CONFORM_STATUS(rule(add, false, names[i], STI_OP_READ, TOPIC, "t"), invalid);
         CONFORM_STATUS(rule(add, false, ALICE, STI_OP_READ, GROUP, names[i]), invalid);
@@ -625,5 +626,5 @@ const struct conform_suite conform_auth_suite = {.name = "auth",
                                                  .major = STI_AUTH_MAJOR,
                                                  .minor_min = STI_AUTH_MINOR_MIN,
                                                  .cases = cases,
-                                                 .case_count = sizeof cases / sizeof cases[0],
+                                                 .case_count = countof(cases),
                                                  .cap_names = cap_names};

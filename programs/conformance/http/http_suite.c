@@ -9,6 +9,7 @@
  */
 #include <malloc.h>
 #include <pthread.h>
+#include <stdcountof.h>
 #include <sys/resource.h>
 
 #include "../conform.h"
@@ -110,7 +111,7 @@ static void case_failures(struct conform *conform)
     begin(conform);
     FOR_EACH_INPUT(input)
     {
-        for (size_t i = 0; i < sizeof fates / sizeof *fates; i++) {
+        for (size_t i = 0; i < countof(fates); i++) {
             (void)run(conform, input, fates[i]);
         }
     }
@@ -157,7 +158,7 @@ static struct buffer corrupt(struct conform *conform, const char *text, bool is_
     uint32_t len = (uint32_t)strlen(text);
     uint32_t at = conform_below(conform, len + 1);
     uint32_t cut = conform_one_in(conform, 2) ? conform_below(conform, len - at + 1) : 0;
-    const char *piece = pieces[conform_below(conform, sizeof pieces / sizeof *pieces)];
+    const char *piece = pieces[conform_below(conform, countof(pieces))];
     uint32_t most = conform_one_in(conform, 8) ? NOISE_BYTES / (uint32_t)strlen(piece) : 3;
     struct buffer copy = {0};
 
@@ -192,7 +193,7 @@ static void case_hostile(struct conform *conform)
             input.body_len = body.len;
         }
         if (conform_one_in(conform, 8)) {
-            input.method = methods[conform_below(conform, sizeof methods / sizeof *methods)];
+            input.method = methods[conform_below(conform, countof(methods))];
         }
         if (conform_one_in(conform, 8)) {
             input.content_type = NULL;
@@ -283,6 +284,6 @@ const struct conform_suite conform_http_suite = {.name = "http",
                                                  .iface = STI_HTTP_ID,
                                                  .major = STI_HTTP_MAJOR,
                                                  .cases = cases,
-                                                 .case_count = sizeof cases / sizeof cases[0],
+                                                 .case_count = countof(cases),
                                                  .cap_names = cap_names,
                                                  .broker = &conform_gateway_broker};

@@ -7,6 +7,7 @@
 
 #include <pthread.h>
 #include <stdatomic.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <sys/resource.h>
 #include <unistd.h>
@@ -169,9 +170,9 @@ static void case_strangers(struct conform *conform)
     const char *const texts[] = {WRONG, "%n%s\xff\n", "' OR '1'='1", "e30.e30.", huge};
 
     conform_start(conform);
-    for (size_t n = 0; n < sizeof names / sizeof *names; n++) {
+    for (size_t n = 0; n < countof(names); n++) {
         uint64_t needed = n == 0 ? STI_IDENTITY_TOKENS : STI_IDENTITY_PASSWORDS;
-        for (size_t t = 0; (conform->caps & needed) != 0 && t < sizeof texts / sizeof *texts; t++) {
+        for (size_t t = 0; (conform->caps & needed) != 0 && t < countof(texts); t++) {
             conform_step("verifying secret %zu of the user \"%.20s\"", t, names[n]);
             CONFORM_EXPECT(!is_accepted(conform, ask(conform, names[n], texts[t])),
                            "a stranger is accepted: \"%.20s\"", names[n]);
@@ -309,5 +310,5 @@ const struct conform_suite conform_identity_suite = {.name = "identity",
                                                      .iface = STI_IDENTITY_ID,
                                                      .major = STI_IDENTITY_MAJOR,
                                                      .cases = cases,
-                                                     .case_count = sizeof cases / sizeof cases[0],
+                                                     .case_count = countof(cases),
                                                      .cap_names = cap_names};

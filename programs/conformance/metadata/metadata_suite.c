@@ -1,5 +1,6 @@
 /* metadata_suite.c -- the suite of streamit.metadata. */
 #include <errno.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -373,5 +374,5 @@ const struct conform_suite conform_metadata_suite = {.name = "metadata",
                                                      .major = STI_METADATA_MAJOR,
                                                      .minor_min = 0,
                                                      .cases = cases,
-                                                     .case_count = sizeof cases / sizeof cases[0],
+                                                     .case_count = countof(cases),
                                                      .cap_names = cap_names};

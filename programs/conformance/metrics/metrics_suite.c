@@ -8,6 +8,7 @@
 #include <inttypes.h>
 #include <pthread.h>
 #include <stdatomic.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -261,7 +262,7 @@ static void case_help(struct conform *conform)
         "a\nconform_break_total 666\n", "\\", "\"", "", "\\n", "caf\xc3\xa9"};
 
     conform_start(conform);
-    for (size_t i = 0; i < sizeof helps / sizeof helps[0]; i++) {
+    for (size_t i = 0; i < countof(helps); i++) {
         char name[64];
         (void)snprintf(name, sizeof name, "conform_help_%zu_total", i);
         struct sti_metric *metric =
@@ -274,7 +275,7 @@ static void case_help(struct conform *conform)
     char *text = export(conform);
     CONFORM_EQ(find(text, "conform_break_total", &value), 0);
 
-    for (size_t i = 0; i < sizeof helps / sizeof helps[0]; i++) {
+    for (size_t i = 0; i < countof(helps); i++) {
         char name[64];
         (void)snprintf(name, sizeof name, "conform_help_%zu_total", i);
         expect(text, name, (double)i + 1);
@@ -390,5 +391,5 @@ const struct conform_suite conform_metrics_suite = {.name = "metrics",
                                                     .major = STI_METRICS_MAJOR,
                                                     .minor_min = 0,
                                                     .cases = cases,
-                                                    .case_count = sizeof cases / sizeof cases[0],
+                                                    .case_count = countof(cases),
                                                     .cap_names = cap_names};

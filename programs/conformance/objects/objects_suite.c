@@ -1,5 +1,6 @@
 /* objects_suite.c -- the cases of the suite of streamit.objects. */
 #include <pthread.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <sys/mman.h>
 #include <unistd.h>
@@ -39,7 +40,7 @@ static void case_put_and_get(struct conform *conform)
     const char *location = store.api->location(store.self);
     CONFORM_CHECK(location != NULL && location[0] != '\0');
 
-    for (unsigned i = 0; i < sizeof sizes / sizeof *sizes; i++) {
+    for (unsigned i = 0; i < countof(sizes); i++) {
         struct name name = name_of("object-", i);
         CONFORM_STATUS(objects_get(&store, name.text, 0, 1, 0), STI_E_NOT_FOUND);
         CONFORM_STATUS(objects_put(&store, name.text, sizes[i]), STI_OK);
@@ -66,7 +67,7 @@ static void case_ranges(struct conform *conform)
         CONFORM_STATUS(objects_get(&store, "a", pos, len, LARGE), STI_OK);
     }
 
-    for (size_t i = 0; i < sizeof behind / sizeof *behind; i++) {
+    for (size_t i = 0; i < countof(behind); i++) {
         CONFORM_STATUS(objects_get(&store, "a", behind[i], 10, LARGE), STI_E_OFFSET_OUT_OF_RANGE);
     }
 
@@ -85,7 +86,7 @@ static void case_keys(struct conform *conform)
     const char *const names[] = {"a",   "A",   "a.tmp",           ".a",   "..a",
                                  "-_-", "0.0", "1/2/3/4/5/6/7/8", longest};
 
-    const size_t count = sizeof names / sizeof *names;
+    const size_t count = countof(names);
     for (size_t i = 0; i < count; i++) {
         conform_step("key %.100s", names[i]);
         CONFORM_STATUS(objects_put(&store, names[i], 10 + i), STI_OK);
@@ -114,7 +115,7 @@ static void case_bad_calls(struct conform *conform)
 
     const char *const names[] = {"",    "/a",  "a//b", "../a", "a/./b",    "a/..",    "a b",
                                  "a?b", "a=b", "a%41", "a\n",  "\xc3\xa4", long_part, long_key};
-    enum { NAMES = sizeof names / sizeof *names };
+    enum { NAMES = countof(names) };
     struct objects_call *calls[NAMES * OBJECTS_OPS + 3];
 
     size_t count = 0;
@@ -592,5 +593,5 @@ const struct conform_suite conform_objects_suite = {.name = "objects",
                                                     .major = STI_OBJECTS_MAJOR,
                                                     .minor_min = 0,
                                                     .cases = cases,
-                                                    .case_count = sizeof cases / sizeof *cases,
+                                                    .case_count = countof(cases),
                                                     .cap_names = cap_names};

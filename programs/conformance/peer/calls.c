@@ -1,4 +1,5 @@
 /* calls.c -- tests successful calls: responses, their order, and the ownership of memory. */
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -106,7 +107,7 @@ PEER_CASE(sizes)
     size_t max = (size_t)peer_info(&w.two).message_bytes_max;
     static const size_t sizes[] = {1,     2,     15,    16,    255,   256,    4095,   4096,
                                    16383, 16384, 16385, 65535, 65536, 100000, 131072, 1000000};
-    for (size_t i = 0; i < sizeof sizes / sizeof sizes[0]; i++) {
+    for (size_t i = 0; i < countof(sizes); i++) {
         if (sizes[i] <= max) {
             peer_echo(conform, &w.link, sizes[i]);
         }

@@ -1,4 +1,5 @@
 /* limits.c -- tests the registration of services, limits, and the shutdown of a node. */
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -93,7 +94,7 @@ PEER_CASE(names)
     struct sti_slice many[STI_PEER_SLICE_MAX + 1];
     peer_world_start(conform, &w);
 
-    for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
+    for (size_t i = 0; i < countof(bad); i++) {
         struct sti_peer_service service = {.struct_size = sizeof service, .name = bad[i]};
         CONFORM_STATUS(w.service.vt->serve(w.service.self, &service, &err), STI_E_INVALID_ARGUMENT);
         CONFORM_STATUS(peer_begin_slices(&w.link, &call, bad[i], "echo", NULL, 0, 0),

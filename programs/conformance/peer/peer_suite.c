@@ -1,6 +1,8 @@
 /* peer_suite.c -- defines the suite of streamit.peer for the runner. */
 #include "peer_suite.h"
 
+#include <stdcountof.h>
+
 static const struct conform_case cases[] = {
 #define CASE(case_name, text)                                                                      \
     {                                                                                              \
@@ -51,5 +53,5 @@ const struct conform_suite conform_peer_suite = {.name = "peer",
                                                  .major = STI_PEER_MAJOR,
                                                  .minor_min = 0,
                                                  .cases = cases,
-                                                 .case_count = sizeof cases / sizeof cases[0],
+                                                 .case_count = countof(cases),
                                                  .cap_names = cap_names};

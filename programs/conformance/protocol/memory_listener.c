@@ -4,6 +4,7 @@
 
 #include <pthread.h>
 #include <semaphore.h>
+#include <stdcountof.h>
 #include <sys/mman.h>
 #include <sys/resource.h>
 #include <time.h>
@@ -323,8 +324,8 @@ static bool step_subscription(struct run *run, struct subscription *subscription
         }
         return true;
     }
-    if (subscription->delivered == sizeof records / sizeof *records ||
-        run->protocol->record == NULL || (run->holds & STI_HOLD_RECORDS)) {
+    if (subscription->delivered == countof(records) || run->protocol->record == NULL ||
+        (run->holds & STI_HOLD_RECORDS)) {
         return false;
     }
 

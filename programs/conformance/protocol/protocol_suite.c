@@ -6,6 +6,7 @@
 #include <malloc.h>
 #include <pthread.h>
 #include <sched.h>
+#include <stdcountof.h>
 #include <sys/resource.h>
 
 #include "../conform.h"
@@ -81,8 +82,8 @@ static void case_failures(struct conform *conform)
     };
 
     (void)begin(conform);
-    for (const struct memory_script *script = scripts;
-         script < scripts + sizeof scripts / sizeof *scripts; script++) {
+    for (const struct memory_script *script = scripts; script < scripts + countof(scripts);
+         script++) {
         conform_step(
             "the login gives %s, records give %s, subscriptions give %s, and admit gives %s",
             sti_status_name(script->login_status), sti_status_name(script->publish_status),
@@ -240,5 +241,5 @@ const struct conform_suite conform_protocol_suite = {.name = "protocol",
                                                      .iface = STI_PROTOCOL_ID,
                                                      .major = STI_PROTOCOL_MAJOR,
                                                      .cases = cases,
-                                                     .case_count = sizeof cases / sizeof cases[0],
+                                                     .case_count = countof(cases),
                                                      .cap_names = cap_names};

@@ -6,6 +6,7 @@
 #include "replication_suite.h"
 
 #include <inttypes.h>
+#include <stdcountof.h>
 #include <unistd.h>
 
 #include "lib/base/cursor.h"
@@ -343,7 +344,7 @@ void replication_case_retries(struct conform *conform)
     unsigned *const counts[] = {&leader->failures, &leader->pauses, &part->replicas[2].failures};
     static const char *const steps[] = {"reads fail", "reads are postponed", "appends fail"};
 
-    for (size_t i = 0; i < sizeof counts / sizeof counts[0]; i++) {
+    for (size_t i = 0; i < countof(counts); i++) {
         conform_step("%s", steps[i]);
         REPLICATION_LOCKED(*counts[i] = 3);
         replication_write(leader, 2, SMALL);

@@ -2,6 +2,8 @@
  * list. */
 #include "replication_suite.h"
 
+#include <stdcountof.h>
+
 enum { SMALL = 100, WRITERS = 4, WRITES = 500 };
 
 static struct replication_replica *only_replica(void)
@@ -197,6 +199,5 @@ const struct conform_suite conform_replication_suite = {.name = "replication",
                                                         .major = STI_REPLICATION_MAJOR,
                                                         .minor_min = 0,
                                                         .cases = cases,
-                                                        .case_count =
-                                                            sizeof cases / sizeof cases[0],
+                                                        .case_count = countof(cases),
                                                         .cap_names = cap_names};

@@ -1,5 +1,6 @@
 /* log_rules.c -- tests the rules of append, read, lookup by time, trim and truncate. */
 #include <inttypes.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
@@ -162,7 +163,7 @@ void storage_case_batch_larger_than_segment(struct conform *conform)
     storage_start(&fixture, conform);
     struct storage_part *p = storage_created(&fixture, "t");
 
-    for (unsigned i = 0; i < sizeof lens / sizeof lens[0]; i++) {
+    for (unsigned i = 0; i < countof(lens); i++) {
         struct storage_batch b = {
             .base = m.end, .records = 1 + i % 2, .len = lens[i], .timestamp = 5};
         CONFORM_STATUS(storage_append(p, &b, 1, NULL), STI_OK);
@@ -670,7 +671,7 @@ void storage_case_configure(struct conform *conform)
     storage_start(&fixture, conform);
     struct storage_part *p = storage_created(&fixture, "t");
 
-    for (unsigned i = 0; i < sizeof sizes / sizeof sizes[0]; i++) {
+    for (unsigned i = 0; i < countof(sizes); i++) {
         struct sti_storage_settings settings = fixture.settings;
         int64_t end, newest;
         uint64_t bytes;
@@ -898,7 +899,7 @@ void storage_case_reset(struct conform *conform)
     storage_start(&fixture, conform);
     struct storage_part *p = storage_created(&fixture, "t");
 
-    for (size_t i = 0; i < sizeof to / sizeof to[0]; i++) {
+    for (size_t i = 0; i < countof(to); i++) {
         bool holds = m.count > 0;
         if (holds) {
             CONFORM_STATUS(storage_read(p, m.log_start, m.end, 1, STI_READ_MEMORY, &held), STI_OK);

@@ -3,6 +3,7 @@
  */
 #include <dirent.h>
 #include <inttypes.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -69,10 +70,10 @@ void storage_case_names(struct conform *conform)
                 {"-", 0},        {"a.deleted", 0}, {"__consumer_offsets", 49},
                 {"A", 0},        {"t", INT32_MAX}, {"lock", 0},
                 {longest + 1, 7}};
-    enum { GOOD = sizeof good / sizeof good[0] };
+    enum { GOOD = countof(good) };
     storage_start(&fixture, conform);
 
-    for (unsigned i = 0; i < sizeof bad / sizeof bad[0]; i++) {
+    for (unsigned i = 0; i < countof(bad); i++) {
         conform_step("open of the topic \"%s\"", bad[i]);
         CONFORM_STATUS(storage_open_id(&fixture, bad[i], 0, 1, STI_STORAGE_CREATE, &parts[0]),
                        STI_E_INVALID_ARGUMENT);
@@ -298,7 +299,7 @@ void storage_case_early_timestamps(struct conform *conform)
     storage_start(&fixture, conform);
     fixture.settings.segment_bytes = 4096;
 
-    for (unsigned i = 0; i < sizeof times / sizeof times[0]; i++) {
+    for (unsigned i = 0; i < countof(times); i++) {
         char topic[] = {'t', (char)('0' + i), '\0'};
         struct storage_part *p = storage_created(&fixture, topic);
         CONFORM_EQ(storage_state(p).max_timestamp, -1);
@@ -481,7 +482,7 @@ void storage_case_own_folder(struct conform *conform)
     for (const struct dirent *entry; (entry = readdir(dir)) != NULL;) {
         bool known = strcmp(entry->d_name, strrchr(conform->instance_dir, '/') + 1) == 0 ||
                      strncmp(entry->d_name, "with", 4) == 0; /* folders of other plugins */
-        for (unsigned i = 0; i < sizeof kernels / sizeof kernels[0]; i++) {
+        for (unsigned i = 0; i < countof(kernels); i++) {
             known = known || strcmp(entry->d_name, kernels[i]) == 0;
         }
         CONFORM_EXPECT(known, "%s/%s is not below the folder of the instance", conform->data_dir,
@@ -537,7 +538,7 @@ void storage_case_blobs(struct conform *conform)
     CONFORM_STATUS(storage_blob_get(p, "leader-epoch-checkpoint", &data, &len), STI_E_NOT_FOUND);
 
     static const size_t lens[] = {10, 100000, 1, 0, 4096, 3, 1 << 20, 17};
-    for (unsigned i = 0; i < sizeof lens / sizeof lens[0]; i++) {
+    for (unsigned i = 0; i < countof(lens); i++) {
         put_blob(p, "leader-epoch-checkpoint", (uint8_t)i, lens[i]);
         check_blob(p, "leader-epoch-checkpoint", (uint8_t)i, lens[i]);
     }
@@ -548,7 +549,7 @@ void storage_case_blobs(struct conform *conform)
     check_blob(p, "leader-epoch-checkpoint", 7, 17);
 
     CONFORM_STATUS(storage_blob_get(q, "leader-epoch-checkpoint", &data, &len), STI_E_NOT_FOUND);
-    for (unsigned i = 0; i < sizeof bad / sizeof bad[0]; i++) {
+    for (unsigned i = 0; i < countof(bad); i++) {
         CONFORM_STATUS(storage_blob_put(p, bad[i], "x", 1), STI_E_INVALID_ARGUMENT);
         CONFORM_STATUS(storage_blob_get(p, bad[i], &data, &len), STI_E_INVALID_ARGUMENT);
     }

@@ -1,6 +1,8 @@
 /* suite.c -- defines the storage suite for the runner. */
 #include "cases.h"
 
+#include <stdcountof.h>
+
 #define ROW(case_name, caps_, timeout, promise_)                                                   \
     {.name = #case_name,                                                                           \
      .promise = (promise_),                                                                        \
@@ -17,5 +19,5 @@ const struct conform_suite conform_storage_suite = {.name = "storage",
                                                     .major = STI_STORAGE_MAJOR,
                                                     .minor_min = 0,
                                                     .cases = cases,
-                                                    .case_count = sizeof cases / sizeof cases[0],
+                                                    .case_count = countof(cases),
                                                     .cap_names = cap_names};

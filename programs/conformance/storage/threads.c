@@ -4,6 +4,7 @@
  * at once. A batch's contents depend only on its number, so a reader can check them by itself.
  */
 #include <inttypes.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
@@ -247,7 +248,7 @@ void storage_case_beside_appends(struct conform *conform)
     struct fixture fixture;
     static void *(*const runs[])(void *) = {chase,      chase,       seek,        sync_often, watch,
                                             sync_often, write_blobs, write_blobs, read_blobs};
-    struct worker workers[sizeof runs / sizeof runs[0]];
+    struct worker workers[countof(runs)];
     unsigned count = (conform->caps & STI_STORAGE_BLOBS) != 0 ? 9 : 6;
 
     storage_start(&fixture, conform);

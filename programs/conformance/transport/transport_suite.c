@@ -2,6 +2,7 @@
 #include "transport_suite.h"
 
 #include <pthread.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -519,6 +520,6 @@ const struct conform_suite conform_transport_suite = {.name = "transport",
                                                       .major = STI_TRANSPORT_MAJOR,
                                                       .minor_min = 0,
                                                       .cases = cases,
-                                                      .case_count = sizeof cases / sizeof cases[0],
+                                                      .case_count = countof(cases),
                                                       .cap_names = cap_names,
                                                       .broker = &transport_stand_in};

@@ -6,6 +6,7 @@
 #include "streamit/validator.h"
 
 #include <pthread.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <sys/resource.h>
 
@@ -36,7 +37,7 @@ static const struct bytes texts[] = {{NULL, 0},
                                      TEXT("\0\0\0\0\1" SECRET)};
 
 enum {
-    TEXTS = sizeof texts / sizeof *texts,
+    TEXTS = countof(texts),
     SAMPLES = TEXTS * TEXTS, /* each text as the key and a header, with each text as the value */
     RECORDS_MAX = 8,
     THREADS = 4,
@@ -214,7 +215,7 @@ static void case_hostile(struct conform *conform)
 
     begin(conform);
 
-    for (size_t p = 0; p < sizeof patterns / sizeof *patterns; p++) {
+    for (size_t p = 0; p < countof(patterns); p++) {
         memcpy(data, patterns[p].data, patterns[p].len);
         for (size_t len = patterns[p].len; len <= HUGE_BYTES / 2; len *= 2) {
             memcpy(data + len, data, len);
@@ -294,6 +295,6 @@ const struct conform_suite conform_validator_suite = {.name = "validator",
                                                       .iface = STI_VALIDATOR_ID,
                                                       .major = STI_VALIDATOR_MAJOR,
                                                       .cases = cases,
-                                                      .case_count = sizeof cases / sizeof cases[0],
+                                                      .case_count = countof(cases),
                                                       .cap_names = cap_names,
                                                       .broker = &conform_gateway_broker};

@@ -1,6 +1,7 @@
 /* test_sink_topics.c -- which parts of an expression are the names of single topics. */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdint.h>
 #include <stdio.h>
@@ -35,7 +36,7 @@ static void test_only_plain_alternatives_are_names(void **state)
                                            {"a|[b", "a "}};
     (void)state;
 
-    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         char found[FOUND_SIZE] = "";
         sti_sink_topic_names(cases[i][0], append, found);
         assert_string_equal(found, cases[i][1]);

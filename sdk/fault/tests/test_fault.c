@@ -3,6 +3,7 @@
  */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdint.h>
 
@@ -81,7 +82,7 @@ static int thousand_enospc(void)
 static int third_eio_only(void)
 {
     static const int wanted[] = {0, 0, EIO, 0};
-    for (size_t i = 0; i < sizeof wanted / sizeof *wanted; i++) {
+    for (size_t i = 0; i < countof(wanted); i++) {
         if (first() != wanted[i]) {
             return 0;
         }
@@ -160,7 +161,7 @@ static void what_cannot_be_understood_ends_the_process(void **state)
                                         "test.first:sleep=1@0",
                                         "test.first:sleep=900000"};
 
-    for (size_t i = 0; i < sizeof wrong / sizeof *wrong; i++) {
+    for (size_t i = 0; i < countof(wrong); i++) {
         int got = play(wrong[i], ten_eio);
         if (got != REFUSED) {
             fail_msg("\"%s\": %d", wrong[i], got);

@@ -1,6 +1,8 @@
 /* header.c -- decodes and patches the 61-byte header of a batch, and names the codecs. */
 #include "batch.h"
 
+#include <stdcountof.h>
+
 /* Check the fields of a header, without reading the records. */
 static int header_verify(const struct sti_batch_header *header, struct sti_err *err)
 {
@@ -177,7 +179,7 @@ void sti_batch_marker(uint8_t out[STI_MARKER_LEN], int64_t producer_id, int32_t 
 
 static const char *const codec_names[] = {"none", "gzip", "snappy", "lz4", "zstd"};
 
-#define CODEC_COUNT ((int)(sizeof codec_names / sizeof codec_names[0]))
+#define CODEC_COUNT ((int)countof(codec_names))
 
 const char *sti_codec_name(int codec)
 {

@@ -4,6 +4,7 @@
  */
 #include <errno.h>
 #include <inttypes.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -47,13 +48,13 @@ int sti_log_file_kind(const char *name, int64_t *base_offset)
                  {STI_FILE_EPOCHS, STI_LOG_FILE_EPOCHS},
                  {STI_FILE_DAMAGE, STI_LOG_FILE_DAMAGE}};
 
-    for (size_t i = 0; i < sizeof suffixes / sizeof *suffixes; i++) {
+    for (size_t i = 0; i < countof(suffixes); i++) {
         if (sti_log_name_parse(name, suffixes[i].text, base_offset)) {
             return suffixes[i].kind;
         }
     }
 
-    for (size_t i = 0; i < sizeof names / sizeof *names; i++) {
+    for (size_t i = 0; i < countof(names); i++) {
         size_t len = strlen(names[i].text);
         if (strncmp(name, names[i].text, len) == 0 && name[len] == '\0') {
             return names[i].kind;
@@ -63,7 +64,7 @@ int sti_log_file_kind(const char *name, int64_t *base_offset)
         }
     }
 
-    for (size_t i = 0; i < sizeof suffixes / sizeof *suffixes; i++) {
+    for (size_t i = 0; i < countof(suffixes); i++) {
         char spare[STI_LOG_NAME_LEN];
         (void)snprintf(spare, sizeof spare, STI_FILE_SPARE "%s.tmp", suffixes[i].text);
         if (strcmp(name, spare) == 0) {

@@ -6,6 +6,7 @@
  * includes finishing the batch, iterate includes decompression. It measures CPU time, so that a
  * busy machine matters less.
  */
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -123,7 +124,7 @@ static void measure_crc(void)
     static const size_t sizes[] = {100, 4096, sizeof pattern};
     size_t i;
 
-    for (i = 0; i < sizeof sizes / sizeof sizes[0]; i++) {
+    for (i = 0; i < countof(sizes); i++) {
         uint64_t rounds = 0;
         uint32_t crc = 0;
         double start = now_s(), spent;

@@ -1,6 +1,8 @@
 /* test_builder.c -- tests the builder: exact bytes, limits, reuse, and appends after a finish. */
 #include "batch_test.h"
 
+#include <stdcountof.h>
+
 /* Finish and copy, so that a later call of the builder cannot change what is compared. */
 static uint8_t *finish_copy(struct sti_batch_builder *builder, size_t *len)
 {
@@ -326,7 +328,7 @@ static void timestamps(void **state)
     size_t i;
     (void)state;
 
-    for (i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+    for (i = 0; i < countof(rows); i++) {
         struct sti_batch_builder *builder;
         struct sti_batch_iter iter;
         struct sti_record record;

@@ -2,6 +2,8 @@
  * bytes. */
 #include "batch_test.h"
 
+#include <stdcountof.h>
+
 #define ALL_CHECKS (STI_CHECK_CRC | STI_CHECK_PRODUCER | STI_CHECK_RECORDS)
 
 static void golden_passes(void **state)
@@ -111,7 +113,7 @@ static void every_header_rule(void **state)
     size_t i;
     (void)state;
 
-    for (i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+    for (i = 0; i < countof(rows); i++) {
         run_mutation(&rows[i]);
     }
 }
@@ -152,7 +154,7 @@ static void every_record_rule(void **state)
     size_t i;
     (void)state;
 
-    for (i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+    for (i = 0; i < countof(rows); i++) {
         run_mutation(&rows[i]);
     }
 }
@@ -338,7 +340,7 @@ static void a_count_that_cannot_be_true(void **state)
         uint8_t *batch = many_records(codec, 4, &len);
         assert_int_equal(test_check(batch, len, checks, &err), STI_OK);
 
-        for (i = codec == STI_CODEC_NONE ? 0 : 1; i < sizeof lies / sizeof lies[0]; i++) {
+        for (i = codec == STI_CODEC_NONE ? 0 : 1; i < countof(lies); i++) {
             claim_records(batch, len, lies[i]);
             assert_int_equal(test_check(batch, len, checks, &err), STI_E_CORRUPT_BATCH);
             assert_non_null(strstr(err.msg, "record 4 of "));

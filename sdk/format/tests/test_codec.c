@@ -2,6 +2,7 @@
  */
 #include <lz4frame.h>
 #include <snappy-c.h>
+#include <stdcountof.h>
 #include <zlib.h>
 #include <zstd.h>
 
@@ -102,7 +103,7 @@ static void round_trips(void **state)
     memset(&iter, 0, sizeof iter);
     for (codec = STI_CODEC_NONE; codec <= STI_CODEC_ZSTD; codec++) {
         size_t i;
-        for (i = 0; i < sizeof counts / sizeof counts[0]; i++) {
+        for (i = 0; i < countof(counts); i++) {
             struct sti_batch_builder *builder = test_builder(codec, 0, 40 + i, counts[i]);
             const uint8_t *data;
             size_t len;
@@ -130,7 +131,7 @@ static void levels(void **state)
     memset(&iter, 0, sizeof iter);
     for (codec = STI_CODEC_NONE; codec <= STI_CODEC_ZSTD; codec++) {
         size_t i;
-        for (i = 0; i < sizeof all / sizeof all[0]; i++) {
+        for (i = 0; i < countof(all); i++) {
             struct sti_batch_builder *builder = test_builder(codec, all[i], 2, 5);
             const uint8_t *data;
             size_t len;
@@ -160,7 +161,7 @@ static void our_dialects(void **state)
     size_t i;
     (void)state;
 
-    for (i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+    for (i = 0; i < countof(rows); i++) {
         struct sti_batch_builder *builder = test_builder(rows[i].codec, 0, 7, 600);
         const uint8_t *data;
         size_t len;
@@ -215,7 +216,7 @@ static void snappy_xerial(void **state)
     uint8_t *records = plain_records(&len);
     (void)state;
 
-    for (i = 0; i < sizeof blocks / sizeof blocks[0]; i++) {
+    for (i = 0; i < countof(blocks); i++) {
         size_t packed_len;
         uint8_t *packed = xerial(records, len, blocks[i], &packed_len);
         packed_reads_as_plain(STI_CODEC_SNAPPY, packed, packed_len);
@@ -422,7 +423,7 @@ static void strict_zstd(void **state)
     (void)state;
     ZSTD_CCtx_setParameter(zstd, ZSTD_c_contentSizeFlag, 0);
 
-    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+    for (size_t i = 0; i < countof(rows); i++) {
         size_t len;
         uint8_t *record = long_record(rows[i].value_len, &len);
         size_t n = ZSTD_compress2(zstd, packed, ROOM, record, len);
@@ -520,7 +521,7 @@ static void the_limit_is_exact(void **state)
         static const size_t sizes[] = {1, 100, 16384, 70000};
         size_t i;
 
-        for (i = 0; i < sizeof sizes / sizeof sizes[0]; i++) {
+        for (i = 0; i < countof(sizes); i++) {
             size_t len, plain_len;
             uint8_t *batch = bomb(codec, sizes[i], &len);
             uint8_t *plain = bomb(STI_CODEC_NONE, sizes[i], &plain_len);
@@ -566,7 +567,7 @@ static void lying_sizes(void **state)
     size_t i;
     (void)state;
 
-    for (i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+    for (i = 0; i < countof(rows); i++) {
         size_t len;
         uint8_t *batch = test_batch(rows[i].codec, 1, rows[i].bytes, rows[i].len, &len);
         struct sti_batch_iter iter;

@@ -1,6 +1,8 @@
 /* test_header.c -- the header of a batch: every field, every refusal, and what a broker patches. */
 #include "batch_test.h"
 
+#include <stdcountof.h>
+
 static void golden_fields(void **state)
 {
     struct sti_batch_header header;
@@ -60,7 +62,7 @@ static void a_changed_header_keeps_the_checksum_right(void **state)
     static const size_t lens[] = {0, 1, 7, 300, 65536, 1000003};
     (void)state;
 
-    for (size_t i = 0; i < sizeof lens / sizeof *lens; i++) {
+    for (size_t i = 0; i < countof(lens); i++) {
         struct sti_batch_builder *builder = NULL;
         const uint8_t *data = NULL;
         size_t len = 0;
@@ -159,7 +161,7 @@ static void refusals_name_the_field(void **state)
     size_t i;
     (void)state;
 
-    for (i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+    for (i = 0; i < countof(rows); i++) {
         uint8_t bytes[GOLDEN_LEN];
         struct sti_batch_header header;
         struct sti_err err;

@@ -1,6 +1,8 @@
 /* test_iter.c -- tests that the iterator reads valid batches and safely refuses invalid ones. */
 #include "batch_test.h"
 
+#include <stdcountof.h>
+
 static void golden_record(void **state)
 {
     struct sti_batch_iter iter;
@@ -217,7 +219,7 @@ static void headers_by_themselves(void **state)
     size_t i;
     (void)state;
 
-    for (i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+    for (i = 0; i < countof(rows); i++) {
         uint8_t *bytes = malloc(rows[i].len + (rows[i].len == 0));
         const uint8_t *pos = bytes, *value;
         const char *name;

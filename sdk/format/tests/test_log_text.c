@@ -3,6 +3,7 @@
  */
 #include "batch_test.h"
 
+#include <stdcountof.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -58,7 +59,7 @@ static void kinds_of_files(void **state)
     };
     (void)state;
 
-    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         int64_t base = -1;
         assert_int_equal(sti_log_file_kind(cases[i].name, &base), cases[i].kind);
         assert_int_equal(base, cases[i].base);
@@ -203,7 +204,7 @@ static void recovery_points_signed_nonsense(void **state)
     };
     (void)state;
 
-    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         char text[128];
         struct sti_recovery_point got;
         int n = snprintf(text, sizeof text, "%s", cases[i].lines);
@@ -238,7 +239,7 @@ static void offsets(void **state)
     };
     (void)state;
 
-    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         int64_t offset = -1;
         size_t pos = 0;
         assert_int_equal(
@@ -321,7 +322,7 @@ static void epochs(void **state)
         {"0\n1\n-1 0\n", STI_E_DATA_LOSS, 0, 4},
         {"0\n1\n2147483648 0\n", STI_E_DATA_LOSS, 0, 4},
     };
-    for (size_t i = 0; i < sizeof bad / sizeof *bad; i++) {
+    for (size_t i = 0; i < countof(bad); i++) {
         assert_int_equal(epochs_all(bad[i].text, &at, &last, &count), bad[i].rc);
         assert_int_equal(count, bad[i].count);
         assert_int_equal(at, bad[i].at);
@@ -369,7 +370,7 @@ static void damage(void **state)
                                         "0\n42 93 2147483648 44 47 1\n",
                                         "0\n42 93 200 44 47\n",
                                         "0\n42 93 200 44 9223372036854775808 1\n"};
-    for (size_t i = 0; i < sizeof wrong / sizeof *wrong; i++) {
+    for (size_t i = 0; i < countof(wrong); i++) {
         int n = snprintf(text, sizeof text, "%s", wrong[i]);
         n += snprintf(text + n, sizeof text - (size_t)n, "%08x\n", sti_crc32c(0, text, (size_t)n));
         at = 0;

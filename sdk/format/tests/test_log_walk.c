@@ -4,6 +4,7 @@
 #include "batch_test.h"
 
 #include <errno.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -85,7 +86,7 @@ static void every_batch_with_every_window(void **state)
     static const size_t sizes[] = {61, 62, 100, 512, 4096, LOG_MAX};
     (void)state;
 
-    for (size_t k = 0; k < sizeof sizes / sizeof *sizes; k++) {
+    for (size_t k = 0; k < countof(sizes); k++) {
         struct sti_log_walk walk = walk_of(sizes[k]);
         struct sti_batch_header header;
         struct sti_err err;

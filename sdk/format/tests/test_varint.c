@@ -1,6 +1,8 @@
 /* test_varint.c -- tests zigzag varints: known encodings, every length, and invalid input. */
 #include "batch_test.h"
 
+#include <stdcountof.h>
+
 static void known_bytes(void **state)
 {
     static const struct {
@@ -25,7 +27,7 @@ static void known_bytes(void **state)
     size_t i;
     (void)state;
 
-    for (i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+    for (i = 0; i < countof(rows); i++) {
         uint8_t buf[10];
         const uint8_t *pos = buf;
         int64_t back = 42;

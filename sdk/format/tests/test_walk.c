@@ -3,6 +3,8 @@
  */
 #include "batch_test.h"
 
+#include <stdcountof.h>
+
 enum { SLICES_MAX = 64 };
 
 /* Split a batch at random places, with each piece on the heap so that a read past it is caught. */
@@ -96,7 +98,7 @@ static void sound_batches(void **state)
     (void)state;
 
     for (kind = 0; kind < 32; kind++) {
-        for (i = 0; i < sizeof lens / sizeof lens[0]; i++) {
+        for (i = 0; i < countof(lens); i++) {
             /* More than 8192, so that offset deltas of one, two and three bytes occur. */
             uint32_t count = lens[i] < 2 ? 9000 : 150;
             struct sti_batch_builder *builder = alike(kind, count, lens[i]);
@@ -189,13 +191,13 @@ static void timestamps_that_overflow(void **state)
     size_t first, len, i;
     (void)state;
 
-    for (first = 0; first < sizeof times / sizeof times[0]; first++) {
+    for (first = 0; first < countof(times); first++) {
         struct sti_batch_builder *builder;
         const uint8_t *data;
         assert_int_equal(sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL), STI_OK);
 
         for (i = 0; i < 60; i++) {
-            int64_t time = times[(first + i / 20) % (sizeof times / sizeof times[0])];
+            int64_t time = times[(first + i / 20) % countof(times)];
             assert_int_equal(
                 sti_batch_builder_append(builder, time, NULL, 0, "value", 5, NULL, 0, NULL),
                 STI_OK);

@@ -8,6 +8,7 @@
  * correct length and checksum.
  */
 #include <errno.h>
+#include <stdcountof.h>
 #include <string.h>
 #include <sys/epoll.h>
 #include <sys/socket.h>
@@ -377,7 +378,7 @@ void fuzz_kafka_poll(void)
     net_loop_pass(net->loops);
     net_current_loop = NULL;
 
-    for (size_t i = 0; i < sizeof connections / sizeof *connections; i++) {
+    for (size_t i = 0; i < countof(connections); i++) {
         if (connections[i].is_open) {
             connection_read(&connections[i]);
         }
@@ -399,7 +400,7 @@ void fuzz_kafka_stop(void)
     (void)net_loop_main(net->loops);
     net = NULL;
 
-    for (size_t i = 0; i < sizeof connections / sizeof *connections; i++) {
+    for (size_t i = 0; i < countof(connections); i++) {
         connection_close(&connections[i]);
     }
 }

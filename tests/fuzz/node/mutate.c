@@ -4,6 +4,7 @@
  * mutations change whole steps, or one field of a request, and prefer the limits of each type.
  */
 #include <math.h>
+#include <stdcountof.h>
 #include <string.h>
 
 #include "lib/base/encoding.h"
@@ -17,7 +18,7 @@ size_t LLVMFuzzerCustomCrossOver(const uint8_t *first, size_t first_len, const u
 
 enum { STEP_HEADER_BYTES = 3, TEXT_BYTES = 600, CHANGES_MAX = 3 };
 
-#define PICK(array) ((array)[below(sizeof(array) / sizeof *(array))])
+#define PICK(array) ((array)[below(countof(array))])
 
 struct script {
     uint8_t flags;

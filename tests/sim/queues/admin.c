@@ -5,6 +5,7 @@
  * committed record. In some seeds it then dismisses the workers, resets the group, and checks a
  * second pass.
  */
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -226,7 +227,7 @@ static void attempt_reset(struct simtxn_link *link)
 {
     static const int operations[] = {STI_GROUP_COMMIT, STI_GROUP_RESET, STI_GROUP_DELETE,
                                      STI_GROUP_DELETE_OFFSETS};
-    int operation = operations[sim_random(link->sim, sizeof operations / sizeof *operations)];
+    int operation = operations[sim_random(link->sim, countof(operations))];
     link->sim->reached[SIM_REFUSED_RESETS] += group_call(link, operation, NULL) != STI_OK;
 }
 

@@ -4,6 +4,7 @@
  * releases, rejects, renews and keeps records, pauses for longer than a lock lasts, and crashes. No
  * worker accepts a poisoned record until then. Some responses cannot be sent, and are returned.
  */
+#include <stdcountof.h>
 #include <stdlib.h>
 
 #include "queues.h"
@@ -456,18 +457,17 @@ static int heartbeat(struct worker *w, int32_t epoch)
     struct sti_group_heartbeat *beat = call->more = sim_alloc(sizeof *beat);
 
     *beat = (struct sti_group_heartbeat){.struct_size = sizeof *beat, .flags = STI_HEARTBEAT_QUEUE};
-    call->poll.args =
-        (struct sti_group_poll){.struct_size = sizeof call->poll.args,
-                                .member_epoch = epoch,
-                                .request = &call->request,
-                                .group = SIMQUEUE_GROUP,
-                                .member_id = w->link->name,
-                                .instance_id = "",
-                                .topics = epoch == 0 ? topics : NULL,
-                                .topic_count = epoch == 0 ? sizeof topics / sizeof *topics : 0,
-                                .heartbeat = beat,
-                                .done = heartbeat_done,
-                                .user = call};
+    call->poll.args = (struct sti_group_poll){.struct_size = sizeof call->poll.args,
+                                              .member_epoch = epoch,
+                                              .request = &call->request,
+                                              .group = SIMQUEUE_GROUP,
+                                              .member_id = w->link->name,
+                                              .instance_id = "",
+                                              .topics = epoch == 0 ? topics : NULL,
+                                              .topic_count = epoch == 0 ? countof(topics) : 0,
+                                              .heartbeat = beat,
+                                              .done = heartbeat_done,
+                                              .user = call};
 
     int rc = simtxn_call_run(w->link);
     if (rc == STI_OK) {

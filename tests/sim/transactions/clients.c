@@ -11,6 +11,7 @@
  * A producer follows the rules of broker_transactions.h, in the old or the new protocol. It may
  * also give up after any error, stall for longer than its timeout, or crash.
  */
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -237,8 +238,7 @@ static bool write_transaction(struct client *c)
         for (int k = 0; k < RECORDS_MAX; k++) { /* some keys are rare */
             values[k].key = (uint16_t)sim_random(c->sim, 1 + sim_random(c->sim, KEYS));
         }
-        enum simtxn_log log =
-            logs[sim_random(c->sim, i == 0 ? SIMTXN_INPUTS : sizeof logs / sizeof *logs)];
+        enum simtxn_log log = logs[sim_random(c->sim, i == 0 ? SIMTXN_INPUTS : countof(logs))];
         rc = send_batch(c, log, values, 1 + (uint32_t)sim_random(c->sim, RECORDS_MAX));
     }
 
@@ -268,7 +268,7 @@ static void zombie_run(struct client *c)
 
     c->link.breaks = true;
     while (!c->sim->simtxn_clients->finish) {
-        c->producer.id = ids[sim_random(c->sim, sizeof ids / sizeof *ids)];
+        c->producer.id = ids[sim_random(c->sim, countof(ids))];
         crash(c);
         (void)write_transaction(c);
         simtxn_sleep(c->sim, STALL_US_MAX);
@@ -496,7 +496,7 @@ static void operator_run(struct client *c)
     clients->created = true;
 
     while (!clients->finish) {
-        struct sti_transaction victim = {.id = ids[sim_random(c->sim, sizeof ids / sizeof *ids)]};
+        struct sti_transaction victim = {.id = ids[sim_random(c->sim, countof(ids))]};
         simtxn_sleep(c->sim, STALL_US_MAX / 2);
         (void)(sim_chance(c->sim, 2)
                    ? simtxn_delete(&c->link)

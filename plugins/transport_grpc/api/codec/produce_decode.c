@@ -6,6 +6,7 @@
  */
 #include "produce_decode.h"
 
+#include <stdcountof.h>
 #include <string.h>
 
 #include "streamit/record_batch.h"
@@ -329,7 +330,7 @@ static const char *field_name(uint32_t number)
                                         [PARTITION_COUNT] = "partition_count",
                                         [PARTITION_EXPECTED_OFFSET] = "expected_offset",
                                         [PARTITION_KEEP_OFFSETS] = "keep_offsets"};
-    return number < sizeof names / sizeof names[0] ? names[number] : NULL;
+    return number < countof(names) ? names[number] : NULL;
 }
 
 /* Decode the next field of a partition. */

@@ -1,4 +1,5 @@
 /* route_request.c -- divides a request into entries, and joins their results; see route.h. */
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -277,7 +278,7 @@ static int partitions_read(struct rpc_route *route, ProtobufCMessage *request, s
 static const char *subject_of(ProtobufCMessage *request)
 {
     static const char *const names[] = {"group", "transactional_id", "id"};
-    for (size_t i = 0; i < sizeof names / sizeof *names; i++) {
+    for (size_t i = 0; i < countof(names); i++) {
         char *const *subject = (char *const *)field_of(request, names[i]);
         if (subject != NULL) {
             return *subject;

@@ -1,5 +1,6 @@
 /* access.c -- Login, and the calls about users, ACL rules and quotas. */
 #include <math.h>
+#include <stdcountof.h>
 #include <string.h>
 
 #include "lib/base/topic_rights.h"
@@ -192,7 +193,7 @@ static int quota_read(const Streamit__V1__Quota *from, struct sti_quota *out, st
     double rates[] = {from->producer_byte_rate, from->consumer_byte_rate, from->request_percentage,
                       from->controller_mutation_rate};
 
-    for (size_t i = 0; i < sizeof rates / sizeof rates[0]; i++) {
+    for (size_t i = 0; i < countof(rates); i++) {
         bool whole = i < 2; /* the byte rates */
         bool in_range = isfinite(rates[i]) && (rates[i] >= 0 || !islessgreater(rates[i], -1.0));
         if (!in_range || (whole && (double)whole_part(rates[i]) < rates[i])) {

@@ -11,6 +11,7 @@
  */
 #include "descriptors.h"
 
+#include <stdcountof.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -45,7 +46,7 @@ static enum kind child_kind(enum kind kind, uint32_t number)
         {KIND_SERVICE, 2, KIND_LEAF},    /* method */
     };
 
-    for (size_t i = 0; i < sizeof fields / sizeof fields[0]; i++) {
+    for (size_t i = 0; i < countof(fields); i++) {
         if (fields[i].parent == kind && fields[i].number == number) {
             return fields[i].child;
         }

@@ -3,6 +3,7 @@
 
 #include <pthread.h>
 #include <stdbool.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -1019,7 +1020,7 @@ struct fake_broker *fake_broker_new(const struct sti_host *host)
     pthread_mutex_init(&fb->mu, NULL);
     pthread_mutex_init(&fb->groups.mu, NULL);
 
-    for (size_t i = 0; i < sizeof names / sizeof names[0]; i++) {
+    for (size_t i = 0; i < countof(names); i++) {
         fake_broker_topic(fb, names[i], 1);
     }
     return fb;

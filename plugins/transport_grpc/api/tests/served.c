@@ -1,6 +1,7 @@
 /* served.c -- see served.h. */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdint.h>
 #include <stdlib.h>
@@ -182,7 +183,7 @@ void served_free(struct served *f)
         fail_msg("%s", err.msg);
     }
 
-    for (size_t i = 0; i < sizeof gauges / sizeof gauges[0]; i++) {
+    for (size_t i = 0; i < countof(gauges); i++) {
         assert_int_equal(test_host_metric(f->th, gauges[i], LISTENER), 0);
     }
 

@@ -1,6 +1,7 @@
 /* Calls over loopback, made with gRPC's C core; a fake broker behind the transport. */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdint.h>
 #include <stdlib.h>
@@ -177,7 +178,7 @@ static void test_row_errors(void **state)
                 {"nothing", STREAMIT__V1__ERROR_CODE__UNKNOWN_TOPIC}};
     struct served *f = *state;
 
-    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+    for (size_t i = 0; i < countof(rows); i++) {
         struct test_call call;
         produce(f, rows[i].topic, 0, 1, "x", 1, &call);
         Streamit__V1__ProduceResponse *response = produced(&call);
@@ -229,7 +230,7 @@ static void test_call_errors(void **state)
         API "DeleteRecords", API "UploadRecords", API "ListRemote",      API "VerifyRemote",
         API "RestoreTopic",  API "ListPlugins",   API "Reload",          HEALTH "Check"};
 
-    for (size_t i = 0; i < sizeof methods / sizeof methods[0]; i++) {
+    for (size_t i = 0; i < countof(methods); i++) {
         expect(f, methods[i], "\xff\xff\xff", 3, GRPC_STATUS_INVALID_ARGUMENT,
                -STI_E_INVALID_ARGUMENT, "malformed");
     }

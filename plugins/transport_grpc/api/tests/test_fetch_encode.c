@@ -2,6 +2,7 @@
  */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdint.h>
 #include <stdlib.h>
@@ -110,8 +111,8 @@ static void test_layouts(void **state)
         memory[i] = (uint8_t)(i * 31);
     }
 
-    for (size_t l = 0; l < sizeof layouts / sizeof layouts[0]; l++) {
-        for (size_t s = 0; s < sizeof sizes / sizeof sizes[0]; s++) {
+    for (size_t l = 0; l < countof(layouts); l++) {
+        for (size_t s = 0; s < countof(sizes); s++) {
             check_layout(layouts[l], sizes[s], true);
             check_layout(layouts[l], sizes[s], false);
         }

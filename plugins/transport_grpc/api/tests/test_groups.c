@@ -1,6 +1,7 @@
 /* The calls about consumer groups over loopback; a fake broker behind the transport. */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdint.h>
 #include <stdlib.h>
@@ -237,7 +238,7 @@ static void test_errors(void **state)
     uint8_t *large = calloc(1, 2u << 20);
 
     assert_non_null(large);
-    for (size_t i = 0; i < sizeof methods / sizeof methods[0]; i++) {
+    for (size_t i = 0; i < countof(methods); i++) {
         expect(f, methods[i], "\012\004busy", 6, -STI_E_UNAVAILABLE, "being loaded", "");
         expect(f, methods[i], "\012\011elsewhere", 11, -STI_E_COORDINATOR_MOVED,
                "node 2 coordinates the group", "other.example:9999");

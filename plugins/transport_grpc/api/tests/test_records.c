@@ -3,6 +3,7 @@
  * out. */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdint.h>
 #include <stdlib.h>
@@ -147,7 +148,7 @@ static void test_there_and_back(void **state)
     (void)state;
 
     for (int codec = 0; codec <= STI_CODEC_ZSTD; codec++) {
-        for (size_t p = 0; p < sizeof pieces / sizeof pieces[0]; p++) {
+        for (size_t p = 0; p < countof(pieces); p++) {
             size_t len = encode(codec, pieces[p], 100, batch);
             struct sti_slice halves[2] = {sti_slice_borrow(batch, len / 2),
                                           sti_slice_borrow(batch + len / 2, len - len / 2)};

@@ -1,6 +1,7 @@
 /* No code is missing from the table, and errors carry what the status list says. */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdint.h>
 
@@ -22,7 +23,7 @@ static const struct row {
     uint32_t traits;
 } rows[] = {STI_STATUS_LIST(ROW)};
 
-enum { ROW_COUNT = sizeof rows / sizeof rows[0] };
+enum { ROW_COUNT = countof(rows) };
 
 static void test_complete(void **state)
 {
@@ -141,13 +142,13 @@ static void test_descriptors(void **state)
     assert_true(rpc_descriptor_by_name("streamit/v1/streamit.proto", &file));
     assert_false(rpc_descriptor_by_name("streamit.proto", &other));
 
-    for (size_t i = 0; i < sizeof symbols / sizeof symbols[0]; i++) {
+    for (size_t i = 0; i < countof(symbols); i++) {
         assert_true(rpc_descriptor_by_symbol(symbols[i], &other));
         assert_ptr_equal(other.data, file.data);
         assert_int_equal(other.len, file.len);
     }
 
-    for (size_t i = 0; i < sizeof unknown / sizeof unknown[0]; i++) {
+    for (size_t i = 0; i < countof(unknown); i++) {
         assert_false(rpc_descriptor_by_symbol(unknown[i], &other));
     }
 

@@ -1,6 +1,7 @@
 /* The wire reader against every cut and every split, and the check that precedes protobuf-c. */
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdint.h>
 #include <stdlib.h>
@@ -24,7 +25,7 @@ static void test_varint(void **state)
                                       UINT64_MAX};
     (void)state;
 
-    for (size_t i = 0; i < sizeof values / sizeof values[0]; i++) {
+    for (size_t i = 0; i < countof(values); i++) {
         uint8_t bytes[10];
         uint64_t out = 7;
         size_t len = store_uvarint(bytes, values[i]);
@@ -52,7 +53,7 @@ static void test_keys(void **state)
         {0x00}, {0x0b}, {0x0c}, {0x0e}, {0x80, 0x80, 0x80, 0x80, 0x80, 0x01}};
     static const size_t lens[] = {1, 1, 1, 1, 6};
 
-    for (size_t i = 0; i < sizeof lens / sizeof lens[0]; i++) {
+    for (size_t i = 0; i < countof(lens); i++) {
         struct cursor cur = cursor_of_bytes(bad[i], lens[i]);
         uint32_t number, type;
         assert_false(rpc_read_key(&cur, &number, &type));
@@ -89,11 +90,11 @@ static void test_text(void **state)
                                       "\xf4\x90\x80\x80", "\xe2\x82",         "\x80",
                                       "\xe0\x9f\xbf",     "\xf0\x8f\xbf\xbf", "a\xc3"};
 
-    for (size_t i = 0; i < sizeof good / sizeof good[0]; i++) {
+    for (size_t i = 0; i < countof(good); i++) {
         assert_true(rpc_text_valid((const uint8_t *)good[i], strlen(good[i])));
     }
 
-    for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
+    for (size_t i = 0; i < countof(bad); i++) {
         assert_false(rpc_text_valid((const uint8_t *)bad[i], strlen(bad[i])));
     }
     assert_false(rpc_text_valid((const uint8_t *)"a\0b", 3));
