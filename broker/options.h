@@ -32,8 +32,9 @@ extern const struct sti_option *broker_options[];
 void broker_options_warn(struct broker *broker, const struct broker_conf *conf);
 
 /* The function of struct sti_broker, which documents it. */
-int broker_describe_options(void *self, const struct sti_request *request,
-                            void (*visit)(void *arg, const struct sti_topic_config *option),
-                            void *arg, struct sti_err *err);
+[[nodiscard]] int broker_describe_options(void *self, const struct sti_request *request,
+                                          void (*visit)(void *arg,
+                                                        const struct sti_topic_config *option),
+                                          void *arg, struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_OPTIONS_H */

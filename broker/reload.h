@@ -7,6 +7,6 @@
 extern const struct reload_provider broker_reload_vtable;
 
 /* Implements sti_broker.plugins. */
-int broker_plugins(void *self, struct sti_plugins_call *call, struct sti_err *err);
+[[nodiscard]] int broker_plugins(void *self, struct sti_plugins_call *call, struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_RELOAD_H */

@@ -185,8 +185,8 @@ void consumer_notice(struct reader *r, const struct sti_err *err, bool in_line);
 bool consumer_follows(const struct sti_batch_header *header, int64_t expected, bool first);
 /* Decode the header of the batch at the cursor.
  * @return STI_OK, STI_E_CORRUPT_BATCH (truncated), or an error of sti_batch_header_decode */
-int consumer_header(const struct client_cursor *at, struct sti_batch_header *header,
-                    struct sti_err *err);
+[[nodiscard]] int consumer_header(const struct client_cursor *at, struct sti_batch_header *header,
+                                  struct sti_err *err);
 
 /* ---- consumer_stream.c; consumer->mu is held ------------------------------------------------- */
 

@@ -162,7 +162,7 @@ enum client_method {
 /* Return the name and the message types of a method. */
 const ProtobufCMethodDescriptor *client_method_descriptor(enum client_method method);
 
-static inline int client_no_memory(struct sti_err *err)
+[[nodiscard]] static inline int client_no_memory(struct sti_err *err)
 {
     return sti_err_set(err, STI_E_NO_MEMORY, "client: out of memory");
 }
@@ -253,8 +253,8 @@ void client_address_format(char out[CLIENT_ADDRESS_SIZE], const char *host, int3
 
 /* Check the TLS files, and set client->tls and client->credentials.
  * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_INTERNAL */
-int client_tls_init(struct sti_client *client, const struct sti_client_config *config,
-                    struct sti_err *err);
+[[nodiscard]] int client_tls_init(struct sti_client *client, const struct sti_client_config *config,
+                                  struct sti_err *err);
 
 /* ---- authentication (login.c) ---- */
 
@@ -271,8 +271,8 @@ struct client_auth {
 
 /* Copy the credentials. Call client_tls_init first, and client_auth_fini even after a failure.
  * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_NO_MEMORY */
-int client_auth_init(struct sti_client *client, const struct sti_client_config *config,
-                     struct sti_err *err);
+[[nodiscard]] int client_auth_init(struct sti_client *client,
+                                   const struct sti_client_config *config, struct sti_err *err);
 /* Overwrite and free the credentials. */
 void client_auth_fini(struct sti_client *client);
 /* Continue after the channel has connected: get a token if one is needed, then call `done`. */
@@ -281,7 +281,8 @@ void client_auth_connected(struct client_connect *connect);
 void client_auth_on_failure(const struct client_connect *connect, struct client_failure *failure);
 /* Check that this client may send a secret; `what` is "password" or "token".
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
-int client_secret_allowed(const struct sti_client *client, const char *what, struct sti_err *err);
+[[nodiscard]] int client_secret_allowed(const struct sti_client *client, const char *what,
+                                        struct sti_err *err);
 /* Allocate a slice that is overwritten when it is freed. It has space for a terminating zero. */
 grpc_slice client_secret_slice(size_t len);
 
@@ -424,10 +425,12 @@ struct client_request {
 /* Start a request. Set the fields before `response` first. */
 void client_request_start(struct sti_client *client, struct client_request *req);
 /* Unpack a response and pass it to `parse`. @return STI_OK, or the error in req->failure */
-int client_response_parse(struct client_request *req, const uint8_t *data, size_t len);
+[[nodiscard]] int client_response_parse(struct client_request *req, const uint8_t *data,
+                                        size_t len);
 /* Start a request and wait for it. Sets `done` and `arg`.
  * @return STI_OK, an error of `parse`, or a request error (client.h) */
-int client_request_run(struct sti_client *client, struct client_request *req, struct sti_err *err);
+[[nodiscard]] int client_request_run(struct sti_client *client, struct client_request *req,
+                                     struct sti_err *err);
 /* Make a request fail soon with STI_E_CANCELLED, even if it has not been started yet. */
 void client_request_cancel(struct sti_client *client, struct client_request *req);
 /* Make all active requests fail soon with STI_E_CANCELLED.
@@ -435,7 +438,7 @@ void client_request_cancel(struct sti_client *client, struct client_request *req
 void client_requests_cancel(struct sti_client *client, bool stop);
 
 /* For `parse`: report a response that lacks something. @return STI_E_INTERNAL */
-int client_malformed(struct client_request *req);
+[[nodiscard]] int client_malformed(struct client_request *req);
 /* For `parse`, which must then succeed: set req->result to `size` zeroed bytes that own the
  * response, so that they can point into it.
  * @return req->result, for client_result_free; or NULL, with STI_E_NO_MEMORY in req->failure */
@@ -454,9 +457,9 @@ void client_responses_free(struct client_response *responses);
 /* Send a request to all nodes that can be coordinators. A node may respond twice.
  * @param method  its response has the fields `next_node` and `incomplete`
  * @return STI_OK, or a request error (client.h) */
-int client_request_all_nodes(struct sti_client *client, enum client_method method,
-                             const ProtobufCMessage *message, struct client_response **out,
-                             struct sti_err *err);
+[[nodiscard]] int client_request_all_nodes(struct sti_client *client, enum client_method method,
+                                           const ProtobufCMessage *message,
+                                           struct client_response **out, struct sti_err *err);
 /* Return why such responses are incomplete, or NULL. The text points into one of them. */
 const char *client_responses_incomplete(const struct client_response *responses);
 
@@ -470,8 +473,9 @@ Streamit__V1__ConfigEntry **client_settings_pack(const struct sti_admin_setting 
 struct sti_admin_config client_config_of(const Streamit__V1__TopicConfig *config);
 
 /* sti_admin_list_stable_offset if `stable` is set, else sti_admin_list_offset. */
-int client_list_offset(struct sti_client *client, const char *topic, int32_t partition,
-                       int64_t timestamp_ms, bool stable, int64_t *offset, struct sti_err *err);
+[[nodiscard]] int client_list_offset(struct sti_client *client, const char *topic,
+                                     int32_t partition, int64_t timestamp_ms, bool stable,
+                                     int64_t *offset, struct sti_err *err);
 
 /* ---- wire (wire.c) ---- */
 
@@ -569,18 +573,21 @@ struct client_topic {
 struct client_topic *client_topic_get(struct sti_client *client, const char *name);
 /* Look the topic up, or join the lookup in progress, and wait for the result.
  * @return STI_OK, STI_E_UNKNOWN_TOPIC, or a request error (client.h) */
-int client_topic_refresh(struct client_topic *topic, uint64_t due_us, struct sti_err *err);
+[[nodiscard]] int client_topic_refresh(struct client_topic *topic, uint64_t due_us,
+                                       struct sti_err *err);
 /* Start a lookup without waiting, unless one is in progress or scheduled. */
 void client_topic_refresh_start(struct client_topic *topic);
 /* Make a server that creates topics on demand create this one, and wait for it.
  * @return as sti_admin_find_leader; STI_E_UNKNOWN_TOPIC if the server does not create it */
-int client_topic_auto_create(struct client_topic *topic, uint64_t due_us, struct sti_err *err);
+[[nodiscard]] int client_topic_auto_create(struct client_topic *topic, uint64_t due_us,
+                                           struct sti_err *err);
 /* Like client_topic_auto_create without waiting, and only if the latest lookup did not find the
  * topic. */
 void client_topic_auto_create_start(struct client_topic *topic);
 /* Call client_topic_refresh if the topic is not known or is outdated. Returns its result, or
  * STI_OK. */
-int client_topic_ensure(struct client_topic *topic, uint64_t due_us, struct sti_err *err);
+[[nodiscard]] int client_topic_ensure(struct client_topic *topic, uint64_t due_us,
+                                      struct sti_err *err);
 /* Get the cached id of the topic; all zero if it is not known. */
 void client_topic_id(struct client_topic *topic, uint8_t id[16]);
 /* Note that `conn` has stored a batch as the leader of this epoch, in the topic with this id. */
@@ -616,8 +623,8 @@ void client_topics_free(struct sti_client *client);
 /* Copy a configuration struct, possibly of an older or newer version, over the defaults in *to.
  * @param size_min  the size of the struct's first version
  * @return STI_OK, STI_E_INVALID_ARGUMENT (struct_size is too small) */
-int client_config_copy(void *to, size_t size, const void *from, size_t size_min, const char *what,
-                       struct sti_err *err);
+[[nodiscard]] int client_config_copy(void *to, size_t size, const void *from, size_t size_min,
+                                     const char *what, struct sti_err *err);
 
 /* A cluster id. Calls refer to it without a copy, so it lives as long as the client. */
 struct client_cluster {

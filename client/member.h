@@ -61,10 +61,10 @@ struct member {
 
 /* Begin a poll: mark the records of the previous poll as processed, and apply updates.
  * @return as member_process_update */
-int member_enter(struct member *m, struct sti_err *err);
+[[nodiscard]] int member_enter(struct member *m, struct sti_err *err);
 /* Apply a changed assignment, and run on_rebalance.
  * @return STI_OK, STI_E_NO_MEMORY, or m->failure */
-int member_process_update(struct member *m, struct sti_err *err);
+[[nodiscard]] int member_process_update(struct member *m, struct sti_err *err);
 /* Record the end of a poll. */
 void member_exit(struct member *m);
 /* Release all partitions and leave the group. Timers and calls may still be in progress afterwards.
@@ -87,11 +87,13 @@ struct commit_transaction {
 };
 /* Like sti_consumer_commit, as a part of a transaction.
  * @return also STI_E_MUST_ABORT (a partition was given up with records that were not committed) */
-int commit_in_transaction(struct sti_consumer *c, struct commit_transaction *transaction,
-                          const struct sti_assigned *offsets, size_t count, struct sti_err *err);
+[[nodiscard]] int commit_in_transaction(struct sti_consumer *c,
+                                        struct commit_transaction *transaction,
+                                        const struct sti_assigned *offsets, size_t count,
+                                        struct sti_err *err);
 /* Move all partitions of a member to their committed offsets.
  * @return STI_OK, STI_E_UNSTABLE_OFFSET, or a request error (client.h) */
-int commit_rewind(struct sti_consumer *c, struct sti_err *err);
+[[nodiscard]] int commit_rewind(struct sti_consumer *c, struct sti_err *err);
 /* Close the producer of dead letters, if there is one. */
 void dead_letters_close(struct member *m);
 

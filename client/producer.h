@@ -315,8 +315,9 @@ void producer_transaction_close(struct sti_producer *producer, uint32_t timeout_
 /* Choose the partition of a record.
  * @param wanted  a partition, or STI_PARTITION_ANY
  * @return the partition, or STI_E_UNKNOWN_PARTITION */
-int producer_choose_partition(const struct sti_producer_topic *topic, int32_t wanted,
-                              const struct sti_producer_record *record, struct sti_err *err);
+[[nodiscard]] int producer_choose_partition(const struct sti_producer_topic *topic, int32_t wanted,
+                                            const struct sti_producer_record *record,
+                                            struct sti_err *err);
 /* Move records without a key to the least loaded of the next partitions that have a leader. */
 void producer_sticky_move(struct sti_producer_topic *topic);
 /* Count `bytes` that a partition has sent, and call producer_sticky_move after enough bytes. Moving

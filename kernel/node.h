@@ -56,28 +56,30 @@ extern const struct sti_option *const kernel_node_options[];
 
 /* Read and check the configuration, load and check the plugins, and compute their start order. No
  * plugin is called. */
-int kernel_node_open(const struct kernel_node_args *args, struct kernel_node **out,
-                     struct sti_err *err);
+[[nodiscard]] int kernel_node_open(const struct kernel_node_args *args, struct kernel_node **out,
+                                   struct sti_err *err);
 /* Refuse what a start would refuse, as far as that is known without one. It creates all instances
  * and destroys them again, and reads the data folder. */
-int kernel_node_check(struct kernel_node *node, struct sti_err *err);
+[[nodiscard]] int kernel_node_check(struct kernel_node *node, struct sti_err *err);
 /* Print one line for each plugin, or a JSON array. */
-int kernel_node_list(struct kernel_node *node, FILE *out, bool json, struct sti_err *err);
+[[nodiscard]] int kernel_node_list(struct kernel_node *node, FILE *out, bool json,
+                                   struct sti_err *err);
 /* Create the instances, lock the data folder, start the instances, and log `ready`. After a failure
  * nothing is running. */
-int kernel_node_start(struct kernel_node *node, struct sti_err *err);
+[[nodiscard]] int kernel_node_start(struct kernel_node *node, struct sti_err *err);
 /* Read and check the whole file again. Add, remove and replace the instances that allow it, and
  * give the others their changed reloadable options. After an error nothing has changed. Other
  * changes are shown as the condition restart_needed. */
-int kernel_node_reload(struct kernel_node *node, struct sti_err *err);
+[[nodiscard]] int kernel_node_reload(struct kernel_node *node, struct sti_err *err);
 /* Like kernel_node_reload, and replace `instance` although it has not changed. For
  * streamit-conform. */
-int kernel_node_replace(struct kernel_node *node, const char *instance, struct sti_err *err);
+[[nodiscard]] int kernel_node_replace(struct kernel_node *node, const char *instance,
+                                      struct sti_err *err);
 /* Run the reload that a client has asked for, if there is one. */
 void kernel_node_serve_call(struct kernel_node *node);
 /* Drain, stop and destroy all instances, within node.drain_timeout_ms. After an error the process
  * must end, and kernel_node_free frees nothing, because a plugin may still be running. */
-int kernel_node_stop(struct kernel_node *node, struct sti_err *err);
+[[nodiscard]] int kernel_node_stop(struct kernel_node *node, struct sti_err *err);
 void kernel_node_free(struct kernel_node *node);
 
 /* The first address on which an instance of a running node listens, "HOST:PORT"; "" if none. */
@@ -85,8 +87,8 @@ const char *kernel_node_address(struct kernel_node *node, const char *instance);
 
 /* Read only node.data_dir and node.node_id from a configuration, for tools that work on a stopped
  * node. *data_dir is absolute; the caller frees it. */
-int kernel_node_folder(const char *config_path, char **data_dir, int32_t *node_id,
-                       struct sti_err *err);
+[[nodiscard]] int kernel_node_folder(const char *config_path, char **data_dir, int32_t *node_id,
+                                     struct sti_err *err);
 
 size_t kernel_node_instance_count(const struct kernel_node *node);
 /* The number of executor tasks that have run, as a measure of activity; 0 before the start. */
@@ -99,11 +101,13 @@ bool kernel_node_responds(struct kernel_node *node);
 
 /* Check a plugin file as a start would. On success *text is its description, as JSON if `json` is
  * set; the caller frees it. A relative path starts at the working directory. */
-int kernel_plugin_check(const char *path, bool json, char **text, struct sti_err *err);
+[[nodiscard]] int kernel_plugin_check(const char *path, bool json, char **text,
+                                      struct sti_err *err);
 
 /* Load and check a plugin file, pass its descriptor to `visit`, and unload it. */
-int kernel_plugin_visit(const char *path,
-                        void (*visit)(void *arg, const char *file, const struct sti_plugin *desc),
-                        void *arg, struct sti_err *err);
+[[nodiscard]] int kernel_plugin_visit(const char *path,
+                                      void (*visit)(void *arg, const char *file,
+                                                    const struct sti_plugin *desc),
+                                      void *arg, struct sti_err *err);
 
 #endif /* STREAMIT_KERNEL_NODE_H */

@@ -101,8 +101,9 @@ struct kernel_node {
 /* node.c */
 /* Apply args.localhost and args.add_instances, and call args.kafka_variables as the option of that
  * name says. */
-int kernel_node_overrides(const struct kernel_node *node, struct kernel_config *config,
-                          struct kernel_log *log, struct sti_err *err);
+[[nodiscard]] int kernel_node_overrides(const struct kernel_node *node,
+                                        struct kernel_config *config, struct kernel_log *log,
+                                        struct sti_err *err);
 /* Make an instance without a plugin, in `pool`. It is in no registry yet. */
 struct kernel_instance *kernel_instance_new(struct kernel_node *node, apr_pool_t *pool,
                                             const char *name, const char *section);
@@ -119,28 +120,30 @@ void kernel_reloads_stop(struct kernel_node *node);
 /* check.c */
 /* Check the instances that `item` names or needs, given its options `conf`. A default that names a
  * missing instance may be replaced in `conf`. @return STI_OK, STI_E_CONFIG */
-int kernel_check_providers(const struct kernel_registry *registry, struct kernel_config *config,
-                           apr_pool_t *pool, const struct kernel_instance *item, void *conf,
-                           struct sti_err *err);
+[[nodiscard]] int kernel_check_providers(const struct kernel_registry *registry,
+                                         struct kernel_config *config, apr_pool_t *pool,
+                                         const struct kernel_instance *item, void *conf,
+                                         struct sti_err *err);
 /* Check that an administrator could log in. The auth plugin keeps what the listeners offer.
  * @return STI_OK, STI_E_CONFIG */
-int kernel_check_logins(const struct kernel_registry *registry, struct sti_err *err);
+[[nodiscard]] int kernel_check_logins(const struct kernel_registry *registry, struct sti_err *err);
 /* Refuse two instances that would listen on the same address. @return STI_OK, STI_E_CONFIG */
-int kernel_check_ports(const struct kernel_registry *registry, struct sti_err *err);
+[[nodiscard]] int kernel_check_ports(const struct kernel_registry *registry, struct sti_err *err);
 /* The marker of each instance, in the order of the registry. */
 const struct plugin_marker **kernel_markers_of(const struct kernel_node *node, apr_pool_t *pool);
 /* Compare the instances with the plugins that have written the data folder.
  * @return as plugin_marker_check */
-int kernel_check_engines(const struct kernel_node *node, struct sti_err *err);
+[[nodiscard]] int kernel_check_engines(const struct kernel_node *node, struct sti_err *err);
 /* Predict the errors of a start, after all instances were created. It changes nothing. */
-int kernel_check_start(const struct kernel_node *node, struct sti_err *err);
+[[nodiscard]] int kernel_check_start(const struct kernel_node *node, struct sti_err *err);
 
 /* log_levels.c */
 extern const char *const kernel_level_words[]; /* by enum sti_log_level; NULL-terminated */
 /* Check that node.log_levels names only the kernel, built-in plugins and instances of `config`.
  * @return STI_OK, STI_E_CONFIG */
-int kernel_log_levels_check(const struct kernel_config *config, const char *const *builtins,
-                            const struct kernel_node_conf *conf, struct sti_err *err);
+[[nodiscard]] int kernel_log_levels_check(const struct kernel_config *config,
+                                          const char *const *builtins,
+                                          const struct kernel_node_conf *conf, struct sti_err *err);
 /* Apply log levels that have been checked. */
 void kernel_log_levels_apply(struct kernel_log *log, const struct kernel_node_conf *conf);
 /* Copy node->conf.log_levels into the node's own pool. */

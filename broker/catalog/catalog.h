@@ -74,16 +74,17 @@ uint32_t catalog_level(void);
  *     STI_E_NOT_FOUND         the node is not registered
  * @return STI_OK, or a fatal error: STI_E_UNSUPPORTED (unknown command or feature level),
  * STI_E_DATA_LOSS (cannot be decoded) */
-int catalog_apply(const struct catalog_image *image, uint64_t index, const void *command,
-                  size_t len, struct catalog_image **out, int *verdict, struct sti_err *err);
+[[nodiscard]] int catalog_apply(const struct catalog_image *image, uint64_t index,
+                                const void *command, size_t len, struct catalog_image **out,
+                                int *verdict, struct sti_err *err);
 /* Write an image to `sink`. @return STI_OK, STI_E_NO_MEMORY, or an error of the sink */
-int catalog_snapshot(const struct catalog_image *image, const struct sti_metadata_sink *sink,
-                     struct sti_err *err);
+[[nodiscard]] int catalog_snapshot(const struct catalog_image *image,
+                                   const struct sti_metadata_sink *sink, struct sti_err *err);
 /* Build an image from a snapshot.
  * @param out  the image, with a reference; NULL after an error
  * @return STI_OK, STI_E_DATA_LOSS, STI_E_UNSUPPORTED */
-int catalog_restore(uint64_t index, const void *data, size_t len, struct catalog_image **out,
-                    struct sti_err *err);
+[[nodiscard]] int catalog_restore(uint64_t index, const void *data, size_t len,
+                                  struct catalog_image **out, struct sti_err *err);
 
 /* ---- command.c: each encoder returns bytes that the caller frees, or NULL if out of memory -- */
 
@@ -321,12 +322,12 @@ bool catalog_is_being_removed(const struct catalog_image *image, const char *fol
 bool catalog_is_in_use(const struct catalog_image *image, const char *folder);
 /* Check that a new topic may have these lists: see struct catalog_topic.
  * @return STI_OK, STI_E_PRECONDITION */
-int catalog_check_restore(const struct catalog_image *image, const char *sources,
-                          const char *adopted_folders, struct sti_err *err);
+[[nodiscard]] int catalog_check_restore(const struct catalog_image *image, const char *sources,
+                                        const char *adopted_folders, struct sti_err *err);
 /* Check the settings of a draft against the rules of tiering. Its `remotes` are the old ones.
  * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_RESOURCE_EXHAUSTED */
-int catalog_check_tiering(const struct catalog_image *image, const struct catalog_topic *draft,
-                          struct sti_err *err);
+[[nodiscard]] int catalog_check_tiering(const struct catalog_image *image,
+                                        const struct catalog_topic *draft, struct sti_err *err);
 
 /* ---- preparing commands --------------------------------------------------------------------- */
 
@@ -404,21 +405,22 @@ int32_t catalog_default_replication(const struct catalog_image *image, uint32_t 
 /* Check that the cluster has enough nodes for a replication factor, counting nodes that are down.
  * @param expected  the number of configured nodes; some may not have registered yet
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
-int catalog_check_replication(const struct catalog_image *image, uint32_t expected,
-                              int32_t replication, struct sti_err *err);
+[[nodiscard]] int catalog_check_replication(const struct catalog_image *image, uint32_t expected,
+                                            int32_t replication, struct sti_err *err);
 /* Check that there is room for more topics and partitions. With a share, the last eighth of a total
  * is only for owners that would then have at most a sixteenth of that share.
  * @param name, owner  of the topic. The owner "" has no share, and is never that small
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED */
-int catalog_check_limits(const struct catalog_image *image, const struct catalog_limits *limits,
-                         const char *name, const char *owner, uint32_t topics, uint32_t partitions,
-                         struct sti_err *err);
+[[nodiscard]] int catalog_check_limits(const struct catalog_image *image,
+                                       const struct catalog_limits *limits, const char *name,
+                                       const char *owner, uint32_t topics, uint32_t partitions,
+                                       struct sti_err *err);
 
 /* Check that an existing partition may move to these nodes.
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
-int catalog_check_move(const struct catalog_image *image, const struct catalog_topic *topic,
-                       int32_t partition, const int32_t *replicas, size_t count,
-                       struct sti_err *err);
+[[nodiscard]] int catalog_check_move(const struct catalog_image *image,
+                                     const struct catalog_topic *topic, int32_t partition,
+                                     const int32_t *replicas, size_t count, struct sti_err *err);
 
 /* Allocate a repeated field for protobuf-c: an array of `count` pointers, each to a zeroed message
  * of `size` bytes. Returns one block that the caller frees, or NULL if out of memory. */

@@ -64,14 +64,14 @@ extern const struct group_setting group_settings[GROUP_SETTING_COUNT];
 extern const struct group_config group_config_defaults; /* the defaults of that table, parsed */
 
 /* Returns the index of a key, or -1 with STI_E_CONFIG in `err`. */
-int group_setting_find(const char *key, struct sti_err *err);
+[[nodiscard]] int group_setting_find(const char *key, struct sti_err *err);
 /* Returns a value in its stored form: a number without a unit, which is written to `number`, or a
  * boolean in lower case. Other values, also invalid ones, are returned unchanged. */
 const char *group_setting_stored(int index, const char *value, char number[UNITS_TEXT_MAX]);
 /* Parse the values of a group, where NULL means the default. `out` borrows from them.
  * @return STI_OK, STI_E_CONFIG */
-int group_config_parse(const char *const values[GROUP_SETTING_COUNT], struct group_config *out,
-                       struct sti_err *err);
+[[nodiscard]] int group_config_parse(const char *const values[GROUP_SETTING_COUNT],
+                                     struct group_config *out, struct sti_err *err);
 
 /* ---- group_entries.c, and the encoder in command.c ------------------------------------------ */
 
@@ -101,8 +101,9 @@ bool catalog_group_has_queue_settings(const struct catalog_image *image, const c
 const struct catalog_group *catalog_group_next(const struct catalog_image *image,
                                                struct catalog_cursor *at);
 /* Returns the verdict that a change would get: STI_OK, STI_E_CONFIG, STI_E_RESOURCE_EXHAUSTED. */
-int catalog_check_group(const struct catalog_image *image,
-                        const struct catalog_group_change *change, struct sti_err *err);
+[[nodiscard]] int catalog_check_group(const struct catalog_image *image,
+                                      const struct catalog_group_change *change,
+                                      struct sti_err *err);
 /* Encode a change. Returns bytes that the caller frees, or NULL if out of memory. */
 uint8_t *catalog_encode_group(const struct catalog_group_change *change, size_t *len);
 /* Get the settings of a group, or the defaults. It allocates nothing. Any thread. */

@@ -112,36 +112,48 @@ static inline enum catalog_move_reason catalog_reason_of(Streamit__Internal__Mov
 /* Each catalog_apply_* function applies one kind of command to `next`, the successor of `image`. It
  * returns the verdict (see catalog_apply). */
 
-int catalog_apply_isr(const struct catalog_image *image, struct catalog_image *next,
-                      const Streamit__Internal__ChangeIsr *c, struct sti_err *err);
-int catalog_apply_report(const struct catalog_image *image, struct catalog_image *next,
-                         const Streamit__Internal__ReportReplica *c, struct sti_err *err);
-int catalog_apply_synced(const struct catalog_image *image, struct catalog_image *next,
-                         const Streamit__Internal__ReportSynced *c, struct sti_err *err);
-int catalog_apply_elect(const struct catalog_image *image, struct catalog_image *next,
-                        const Streamit__Internal__Elect *c, struct sti_err *err);
-int catalog_apply_reassign(const struct catalog_image *image, struct catalog_image *next,
-                           const Streamit__Internal__Reassign *c, struct sti_err *err);
-int catalog_apply_register(const struct catalog_image *image, struct catalog_image *next,
-                           const Streamit__Internal__RegisterNode *c, struct sti_err *err);
-int catalog_apply_node(const struct catalog_image *image, struct catalog_image *next,
-                       const Streamit__Internal__ChangeNode *c, bool by_controller,
-                       struct sti_err *err);
-int catalog_apply_commit(struct catalog_image *next, const Streamit__Internal__CommitRemote *c,
-                         struct sti_err *err);
+[[nodiscard]] int catalog_apply_isr(const struct catalog_image *image, struct catalog_image *next,
+                                    const Streamit__Internal__ChangeIsr *c, struct sti_err *err);
+[[nodiscard]] int catalog_apply_report(const struct catalog_image *image,
+                                       struct catalog_image *next,
+                                       const Streamit__Internal__ReportReplica *c,
+                                       struct sti_err *err);
+[[nodiscard]] int catalog_apply_synced(const struct catalog_image *image,
+                                       struct catalog_image *next,
+                                       const Streamit__Internal__ReportSynced *c,
+                                       struct sti_err *err);
+[[nodiscard]] int catalog_apply_elect(const struct catalog_image *image, struct catalog_image *next,
+                                      const Streamit__Internal__Elect *c, struct sti_err *err);
+[[nodiscard]] int catalog_apply_reassign(const struct catalog_image *image,
+                                         struct catalog_image *next,
+                                         const Streamit__Internal__Reassign *c,
+                                         struct sti_err *err);
+[[nodiscard]] int catalog_apply_register(const struct catalog_image *image,
+                                         struct catalog_image *next,
+                                         const Streamit__Internal__RegisterNode *c,
+                                         struct sti_err *err);
+[[nodiscard]] int catalog_apply_node(const struct catalog_image *image, struct catalog_image *next,
+                                     const Streamit__Internal__ChangeNode *c, bool by_controller,
+                                     struct sti_err *err);
+[[nodiscard]] int catalog_apply_commit(struct catalog_image *next,
+                                       const Streamit__Internal__CommitRemote *c,
+                                       struct sti_err *err);
 int catalog_apply_store(struct catalog_image *next, const Streamit__Internal__ChangeStore *c);
-int catalog_apply_access(struct catalog_image *next, Streamit__Internal__ChangeAccess *c,
-                         struct sti_err *err);
+[[nodiscard]] int catalog_apply_access(struct catalog_image *next,
+                                       Streamit__Internal__ChangeAccess *c, struct sti_err *err);
 /* Remove and add entries without checking the version. Sorts c->add. */
 void catalog_access_change(struct catalog_image *image, uint64_t version,
                            Streamit__Internal__ChangeAccess *c);
 /* The limits on entries apply to commands, but not to what a snapshot already has. */
 enum catalog_source { CATALOG_FROM_COMMAND, CATALOG_FROM_SNAPSHOT };
-int catalog_apply_group(struct catalog_image *next, const Streamit__Internal__GroupSettings *c,
-                        enum catalog_source source, struct sti_err *err);
-int catalog_apply_level(struct catalog_image *next, const Streamit__Internal__FinalizeLevel *c,
-                        struct sti_err *err);
+[[nodiscard]] int catalog_apply_group(struct catalog_image *next,
+                                      const Streamit__Internal__GroupSettings *c,
+                                      enum catalog_source source, struct sti_err *err);
+[[nodiscard]] int catalog_apply_level(struct catalog_image *next,
+                                      const Streamit__Internal__FinalizeLevel *c,
+                                      struct sti_err *err);
 /* Add a node from a snapshot to an image. @return STI_OK, STI_E_DATA_LOSS */
-int catalog_node_restore(struct catalog_image *image, const Streamit__Internal__Node *m);
+[[nodiscard]] int catalog_node_restore(struct catalog_image *image,
+                                       const Streamit__Internal__Node *m);
 
 #endif /* STREAMIT_BROKER_CATALOG_INTERNAL_H */

@@ -73,8 +73,9 @@ struct catalog_placement {
  * room and the racks allow it. A lack of space is never an error.
  * @param out  receives partitions x replication node IDs
  * @return STI_OK, STI_E_UNAVAILABLE (too few nodes, or none is up), STI_E_NO_MEMORY */
-int catalog_place(const struct catalog_image *image, const struct catalog_placement *placement,
-                  int32_t *out, struct sti_err *err);
+[[nodiscard]] int catalog_place(const struct catalog_image *image,
+                                const struct catalog_placement *placement, int32_t *out,
+                                struct sti_err *err);
 
 /* ---- moves that an operator requests -------------------------------------------------------- */
 
@@ -104,8 +105,9 @@ struct catalog_plan {
  * @return STI_OK, STI_E_UNKNOWN_TOPIC, STI_E_UNKNOWN_PARTITION, STI_E_INVALID_ARGUMENT (too many
  * replicas), STI_E_PRECONDITION (too few nodes are up, or the copies do not fit: the message has
  * the node and the missing bytes), STI_E_NO_MEMORY */
-int catalog_plan(const struct catalog_image *image, const struct catalog_selection *selection,
-                 struct catalog_plan *out, struct sti_err *err);
+[[nodiscard]] int catalog_plan(const struct catalog_image *image,
+                               const struct catalog_selection *selection, struct catalog_plan *out,
+                               struct sti_err *err);
 
 /* The bytes of the replicas of a node, on all its disks. */
 struct catalog_forecast {
@@ -118,9 +120,10 @@ struct catalog_forecast {
 /* Compute the effect of any moves, and check that they fit. Unknown partitions are ignored.
  * @param out  NULL, or one entry for each of image->nodes; also filled if the moves do not fit
  * @return STI_OK, STI_E_PRECONDITION (as for catalog_plan), STI_E_NO_MEMORY */
-int catalog_forecast(const struct catalog_image *image, const struct catalog_space *space,
-                     const struct catalog_plan *plan, struct catalog_forecast *out,
-                     struct sti_err *err);
+[[nodiscard]] int catalog_forecast(const struct catalog_image *image,
+                                   const struct catalog_space *space,
+                                   const struct catalog_plan *plan, struct catalog_forecast *out,
+                                   struct sti_err *err);
 
 /* ---- automatic moves: repair and relief ----------------------------------------------------- */
 
@@ -208,8 +211,9 @@ struct catalog_repair_plan {
  * being removed are left to that removal.
  * @param out  the caller calls catalog_repair_plan_fini; empty after an error
  * @return STI_OK, STI_E_NO_MEMORY */
-int catalog_plan_repair(const struct catalog_image *image, const struct catalog_repair *repair,
-                        struct catalog_repair_plan *out, struct sti_err *err);
+[[nodiscard]] int catalog_plan_repair(const struct catalog_image *image,
+                                      const struct catalog_repair *repair,
+                                      struct catalog_repair_plan *out, struct sti_err *err);
 void catalog_repair_plan_fini(struct catalog_repair_plan *plan);
 
 /* A reason as a static clause for the log and for `doctor`, such as "the node is drained". It is

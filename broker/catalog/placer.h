@@ -239,7 +239,7 @@ uint32_t placer_missing(const struct candidate *c, const struct planned *p);
 /* How well a node can store a replica of the partition. Without a report, it has ample room. */
 enum room placer_room(const struct candidate *c, const struct planned *p);
 /* Check that the planned copies fit. @return STI_OK, STI_E_PRECONDITION */
-int placer_check_space(const struct placer *placer, struct sti_err *err);
+[[nodiscard]] int placer_check_space(const struct placer *placer, struct sti_err *err);
 
 /* ---- balance.c and balance_bytes.c ---------------------------------------------------------- */
 

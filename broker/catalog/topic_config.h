@@ -188,7 +188,7 @@ void topic_config_fallbacks(int i, const struct topic_config_defaults *defaults,
 void topic_config_respell(const char *key, char *value);
 /* Check the key and the value of one setting.
  * @return STI_OK, STI_E_INVALID_ARGUMENT (key, type, range or word), STI_E_UNSUPPORTED */
-int topic_config_check(const char *key, const char *value, struct sti_err *err);
+[[nodiscard]] int topic_config_check(const char *key, const char *value, struct sti_err *err);
 /* Returns a checked value in its stored form. An integer is written to `number` without a unit; any
  * other value is returned unchanged. */
 const char *topic_config_stored(const char *key, const char *value, char number[UNITS_TEXT_MAX]);
@@ -196,12 +196,13 @@ const char *topic_config_stored(const char *key, const char *value, char number[
  * involve a setting in `given` count, so that a topic with an older conflict can be altered.
  * @param is_lenient  min.insync.replicas may exceed a replication of 1
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
-int topic_config_check_combination(const struct catalog_setting *given, uint32_t count,
-                                   int32_t replication, bool is_lenient,
-                                   const struct topic_config *values, struct sti_err *err);
+[[nodiscard]] int topic_config_check_combination(const struct catalog_setting *given,
+                                                 uint32_t count, int32_t replication,
+                                                 bool is_lenient, const struct topic_config *values,
+                                                 struct sti_err *err);
 /* Check that a key exists. The error suggests a similar key.
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
-int topic_config_check_key(const char *key, struct sti_err *err);
+[[nodiscard]] int topic_config_check_key(const char *key, struct sti_err *err);
 /* Write the effective value of a setting of a topic or draft as text. `key` must exist. */
 void topic_config_text(const char *key, const struct topic_config_defaults *defaults,
                        const struct catalog_topic *topic, char *text, size_t max);

@@ -48,7 +48,8 @@ Streamit__Internal__ClientsResponse *broker_clients_describe(struct broker *brok
 /* ---- listing.c ------------------------------------------------------------------------------ */
 
 /* Implements sti_broker.list_clients. */
-int broker_list_clients(void *self, struct sti_list_clients *call, struct sti_err *err);
+[[nodiscard]] int broker_list_clients(void *self, struct sti_list_clients *call,
+                                      struct sti_err *err);
 /* Respond to the peer call "clients". @thread the peer plugin's */
 void broker_clients_serve(struct broker *broker, struct sti_peer_incoming *incoming);
 

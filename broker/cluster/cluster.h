@@ -225,11 +225,11 @@ void broker_cluster_init(struct broker *broker, const void *conf);
 void broker_cluster_fini(struct broker *broker);
 /* Bind the peer plugin of a clustered node. Call this before the metadata is opened.
  * @return STI_OK, or an error of sti_host.bind */
-int broker_cluster_bind(struct broker *broker, struct sti_err *err);
+[[nodiscard]] int broker_cluster_bind(struct broker *broker, struct sti_err *err);
 /* Start the metrics, and on a clustered node the peer service, the registration and the controller.
  * Call this after the metadata is opened.
  * @return STI_OK, or an error of sti_peer.serve */
-int broker_cluster_start(struct broker *broker, struct sti_err *err);
+[[nodiscard]] int broker_cluster_start(struct broker *broker, struct sti_err *err);
 /* Hand over the partitions and the metadata that this node leads, and wait for that until the
  * deadline. Has no effect on a standalone node, or when it is repeated. */
 void broker_cluster_leave(struct broker *broker, uint32_t deadline_ms);
@@ -340,7 +340,7 @@ uint8_t *broker_level_step(struct broker *broker, const struct catalog_image *im
                            size_t *len);
 /* Finalize the level that a standalone node needs, and wait for that.
  * @return STI_OK; STI_E_IO: the node must not start */
-int broker_level_start_standalone(struct broker *broker, struct sti_err *err);
+[[nodiscard]] int broker_level_start_standalone(struct broker *broker, struct sti_err *err);
 
 /* ---- membership.c --------------------------------------------------------------------------- */
 
@@ -392,7 +392,8 @@ bool broker_is_connected(struct broker *broker, int32_t node_id);
 /* Send a peer call to a node, on the connection of the pings. The node must respond to it at once,
  * and clients must not be able to multiply it. call->done runs later, and only after STI_OK.
  * @return STI_OK, STI_E_UNAVAILABLE (no connection), or an error of sti_peer.call */
-int broker_controller_call(struct broker *broker, int32_t node_id, struct sti_peer_call *call);
+[[nodiscard]] int broker_controller_call(struct broker *broker, int32_t node_id,
+                                         struct sti_peer_call *call);
 /* The same for a call that may take long, or that clients cause. It uses the connection of `lane`,
  * which the first such call dials, so it cannot delay a ping. */
 int broker_lane_call(struct broker *broker, int32_t node_id, enum broker_lane lane,
@@ -401,8 +402,9 @@ int broker_lane_call(struct broker *broker, int32_t node_id, enum broker_lane la
 int broker_query_call(struct broker *broker, int32_t node_id, struct sti_peer_call *call);
 /* broker_query_call with a message as its request. The caller sets method, timeout_ms and done.
  * @return as broker_query_call, or STI_E_NO_MEMORY */
-int broker_query_send(struct broker *broker, int32_t node_id, struct sti_peer_call *call,
-                      const struct ProtobufCMessage *message);
+[[nodiscard]] int broker_query_send(struct broker *broker, int32_t node_id,
+                                    struct sti_peer_call *call,
+                                    const struct ProtobufCMessage *message);
 /* Ping the other nodes if the controller has not been in contact for half a session timeout. */
 void broker_probe_peers_if_no_controller(struct broker *broker, uint64_t now_us);
 /* True if none of these nodes can have taken over a partition that this node leads. This is a
@@ -411,11 +413,11 @@ bool broker_confirm_leadership(struct broker *broker, const int32_t *nodes, uint
 /* Fail if this node is stalled, is about to be removed, or is cut off while other nodes may have a
  * newer cluster state. It cannot tell then whether a topic exists.
  * @return STI_OK, STI_E_UNAVAILABLE */
-int broker_check_metadata_current(struct broker *broker, struct sti_err *err);
+[[nodiscard]] int broker_check_metadata_current(struct broker *broker, struct sti_err *err);
 /* The same check for calls that direct no client to a leader. It also passes before a removal, and
  * if the other nodes refuse connections: operators need the last known state when most nodes are
  * down. */
-int broker_check_last_known(struct broker *broker, struct sti_err *err);
+[[nodiscard]] int broker_check_last_known(struct broker *broker, struct sti_err *err);
 /* Judge this node's cluster state for clients that look for leaders. Unless it is current, `err`
  * receives the error of broker_check_metadata_current. */
 enum sti_freshness broker_metadata_freshness(struct broker *broker, struct sti_err *err);
@@ -498,8 +500,8 @@ struct broker_log_election {
  * @param awaited  out: a node whose log an unclean election must still see, or -1
  * @return STI_OK; STI_E_UNAVAILABLE: the election must wait; STI_E_DATA_LOSS: no readable log has
  * the records that are known to exist */
-int broker_log_elect(const struct broker_log_election *election, struct catalog_elect *elect,
-                     int32_t *awaited);
+[[nodiscard]] int broker_log_elect(const struct broker_log_election *election,
+                                   struct catalog_elect *elect, int32_t *awaited);
 
 /* ---- unclean_recovery.c --------------------------------------------------------------------- */
 
@@ -529,7 +531,8 @@ void broker_find_longest_logs(struct broker *broker, struct broker_log_search *s
 uint64_t broker_maintenance_run(void *ctx);
 /* Implements sti_broker.change_cluster. After STI_OK, the result arrives through call->done.
  * @return STI_OK, or an error of broker_request_enter */
-int broker_change_cluster(void *self, struct sti_cluster_change *call, struct sti_err *err);
+[[nodiscard]] int broker_change_cluster(void *self, struct sti_cluster_change *call,
+                                        struct sti_err *err);
 
 /* ---- describe.c ----------------------------------------------------------------------------- */
 
@@ -542,13 +545,14 @@ void broker_cluster_stats_update(struct broker *broker);
 const struct catalog_listener *broker_listener_of(const struct catalog_node *node,
                                                   const struct sti_request *request);
 /* Implements sti_broker.find_node. @return STI_OK, STI_E_NOT_FOUND */
-int broker_find_node(void *self, const struct sti_request *request, int32_t node_id, char *host,
-                     struct sti_node_info *out);
+[[nodiscard]] int broker_find_node(void *self, const struct sti_request *request, int32_t node_id,
+                                   char *host, struct sti_node_info *out);
 /* Implements sti_broker.describe_cluster.
  * @return STI_OK, STI_E_PERMISSION_DENIED, or an error of broker_request_enter */
-int broker_describe_cluster(void *self, const struct sti_request *request,
-                            void (*visit)(void *arg, const struct sti_cluster_info *info),
-                            void *arg, struct sti_err *err);
+[[nodiscard]] int broker_describe_cluster(void *self, const struct sti_request *request,
+                                          void (*visit)(void *arg,
+                                                        const struct sti_cluster_info *info),
+                                          void *arg, struct sti_err *err);
 
 /* ---- inspection.c --------------------------------------------------------------------------- */
 
@@ -568,7 +572,7 @@ void *broker_peer_unpack(const struct ProtobufCMessageDescriptor *type,
 void broker_peer_respond(struct broker *broker, struct sti_peer_incoming *incoming,
                          const struct ProtobufCMessage *message);
 /* Start and stop serving peer calls. @return STI_OK, or an error of sti_peer.serve */
-int broker_peer_service_start(struct broker *broker, struct sti_err *err);
+[[nodiscard]] int broker_peer_service_start(struct broker *broker, struct sti_err *err);
 void broker_peer_service_stop(struct broker *broker);
 /* Record that this node's wall clock is `ahead_ms` ahead of the cluster's median. Retention by time
  * pauses while the difference exceeds a minute. */
@@ -582,6 +586,7 @@ void broker_producer_ids_init(struct broker *broker);
 void broker_producer_ids_reserve(struct broker *broker);
 /* Implements sti_broker.init_producer. After STI_OK, the result arrives through call->done.
  * @return STI_OK, STI_E_UNAVAILABLE, STI_E_TIMED_OUT, STI_E_THROTTLED */
-int broker_init_producer(void *self, struct sti_init_producer *call, struct sti_err *err);
+[[nodiscard]] int broker_init_producer(void *self, struct sti_init_producer *call,
+                                       struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_CLUSTER_CLUSTER_H */

@@ -11,8 +11,9 @@
  * @param space  from broker_space_await, and not NULL
  * @return STI_OK, STI_E_UNKNOWN_TOPIC, STI_E_NO_MEMORY
  * @thread executor */
-int broker_move_report(const struct catalog_image *image, const struct catalog_space *space,
-                       const struct catalog_plan *plan, struct sti_cluster_change *call,
-                       struct sti_err *err);
+[[nodiscard]] int broker_move_report(const struct catalog_image *image,
+                                     const struct catalog_space *space,
+                                     const struct catalog_plan *plan,
+                                     struct sti_cluster_change *call, struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_CLUSTER_MOVE_REPORT_H */

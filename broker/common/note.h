@@ -13,8 +13,8 @@ void *broker_note_load(struct broker *broker, const char *name,
 /* Replace a note durably. Blocks. Make one call at a time for each name.
  * @param data  freed here, also on failure; NULL: the caller had no memory to encode it
  * @return STI_OK, STI_E_NO_MEMORY, or an error of sti_metadata.note_put */
-int broker_note_save_and_free(struct broker *broker, const char *name, uint8_t *data, size_t len,
-                              struct sti_err *err);
+[[nodiscard]] int broker_note_save_and_free(struct broker *broker, const char *name, uint8_t *data,
+                                            size_t len, struct sti_err *err);
 /* Sort and search the entries of a note: pointers to Arrivals, Mark or Undone messages.
  * NULL: not found. */
 void broker_note_sort(void *entries, size_t count);

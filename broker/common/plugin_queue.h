@@ -43,8 +43,8 @@ void plugin_queue_fini(struct plugin_queue *queue);
 /* Begin a call of an instance.
  * @return STI_OK: call it, and then plugin_call_end; STI_E_THROTTLED: slow calls use its threads;
  * STI_E_UNAVAILABLE: they have done so for PLUGIN_STALLED_MS, so waiting is useless */
-int plugin_call_begin(struct plugin_slot *slot, const struct sti_binding *instance,
-                      struct sti_err *err);
+[[nodiscard]] int plugin_call_begin(struct plugin_slot *slot, const struct sti_binding *instance,
+                                    struct sti_err *err);
 void plugin_call_end(struct plugin_slot *slot);
 
 #endif /* STREAMIT_BROKER_COMMON_PLUGIN_QUEUE_H */

@@ -19,12 +19,13 @@ struct broker_regex;
 
 /* Compile an expression. One thread at a time may use the result.
  * @return STI_OK, STI_E_CONFIG (not valid, or too large), STI_E_NO_MEMORY */
-int broker_regex_new(const char *text, struct broker_regex **out, struct sti_err *err);
+[[nodiscard]] int broker_regex_new(const char *text, struct broker_regex **out,
+                                   struct sti_err *err);
 /* NULL is allowed. */
 void broker_regex_free(struct broker_regex *regex);
 /* Match a name of at most 255 bytes. @return STI_OK, STI_E_CONFIG (too much work) */
-int broker_regex_match(struct broker_regex *regex, const char *name, bool *matches,
-                       struct sti_err *err);
+[[nodiscard]] int broker_regex_match(struct broker_regex *regex, const char *name, bool *matches,
+                                     struct sti_err *err);
 /* The work so far, including the compilation, in steps of a few nanoseconds. 0 for NULL. */
 uint64_t broker_regex_steps(const struct broker_regex *regex);
 

@@ -64,9 +64,9 @@ void broker_compaction_stop(struct broker *broker);
  * @param inflated  the bytes to which its records decompress; 0 if it has no codec
  * @return STI_OK, STI_E_MESSAGE_TOO_LARGE
  * @thread any */
-int broker_compaction_check_batch(const struct broker_partition *part,
-                                  const struct sti_batch_header *header, uint64_t inflated,
-                                  struct sti_err *err);
+[[nodiscard]] int broker_compaction_check_batch(const struct broker_partition *part,
+                                                const struct sti_batch_header *header,
+                                                uint64_t inflated, struct sti_err *err);
 
 /* Say whether a coordinator finds its log too long. Any dirty segment is due then. Any thread. */
 void broker_compaction_set_wanted(struct broker_partition *part, bool wanted);

@@ -49,8 +49,8 @@ void filter_end_batch(struct filter *filter);
 /* Add the keys of the next batch to the offset map.
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED (the map is full), STI_E_CORRUPT_BATCH, or another error
  * of sti_batch_iter_init */
-int filter_map_batch(struct filter *filter, const struct sti_batch_header *header,
-                     const uint8_t *data, struct sti_err *err);
+[[nodiscard]] int filter_map_batch(struct filter *filter, const struct sti_batch_header *header,
+                                   const uint8_t *data, struct sti_err *err);
 
 enum filter_verdict {
     FILTER_KEEP = 0,    /* the batch stays unchanged */
@@ -62,7 +62,8 @@ enum filter_verdict {
  * @param out, out_len  the new batch after FILTER_REWRITE, valid until the next call; NULL: only
  * compute the verdict
  * @return enum filter_verdict, or an error of the batch iterator or the batch builder */
-int filter_batch(struct filter *filter, const struct sti_batch_header *header, const uint8_t *data,
-                 const uint8_t **out, size_t *out_len, struct sti_err *err);
+[[nodiscard]] int filter_batch(struct filter *filter, const struct sti_batch_header *header,
+                               const uint8_t *data, const uint8_t **out, size_t *out_len,
+                               struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_COMPACTION_FILTER_H */

@@ -29,11 +29,11 @@ void output_begin(struct output *out, int64_t offset);
 void output_fini(struct output *out);
 /* Add a copy of a batch. Offsets between the previous batch and this one become a gap.
  * @return STI_OK, STI_E_NO_MEMORY, or an error of sti_batch_header_decode */
-int output_add(struct output *out, const uint8_t *data, size_t len);
+[[nodiscard]] int output_add(struct output *out, const uint8_t *data, size_t len);
 /* Extend the gap to `end`. @return STI_OK, STI_E_NO_MEMORY */
-int output_skip(struct output *out, int64_t end, int32_t epoch);
+[[nodiscard]] int output_skip(struct output *out, int64_t end, int32_t epoch);
 /* Add the unwritten gap, if there is one, as a batch. @return STI_OK, STI_E_NO_MEMORY */
-int output_close(struct output *out);
+[[nodiscard]] int output_close(struct output *out);
 /* Move the collected batches into `append`, whose `done` the caller sets. @return false if none */
 bool output_append(struct output *out);
 

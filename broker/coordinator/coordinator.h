@@ -121,14 +121,15 @@ struct coordinator_shard *coordinator_shard_get(struct coordinator *coordinator,
 void coordinator_post_check(struct coordinator_shard *shard);
 /* Find the shard of a key on this node. @param leader  out: another node that has it, or -1
  * @return STI_OK, STI_E_COORDINATOR_MOVED, STI_E_UNAVAILABLE */
-int coordinator_route(struct coordinator *coordinator, const char *key, int32_t *index,
-                      int32_t *leader, struct sti_err *err);
+[[nodiscard]] int coordinator_route(struct coordinator *coordinator, const char *key,
+                                    int32_t *index, int32_t *leader, struct sti_err *err);
 /* Run the task of a call on a shard, in a turn of its client. A `quick` task runs on this thread if
  * the strand is idle; such a call must return before coordinator_stop, as those of transports do.
  * @param shard  out: set under `mu`, before the task runs @return STI_OK, STI_E_UNAVAILABLE */
-int coordinator_submit(struct coordinator *coordinator, int32_t index,
-                       const struct sti_request *request, struct sti_task *task, bool quick,
-                       struct coordinator_shard **shard, struct sti_err *err);
+[[nodiscard]] int coordinator_submit(struct coordinator *coordinator, int32_t index,
+                                     const struct sti_request *request, struct sti_task *task,
+                                     bool quick, struct coordinator_shard **shard,
+                                     struct sti_err *err);
 /* Queue a task for a turn of a client. The caller is a task or an operation of the shard. */
 void coordinator_enqueue(struct coordinator_shard *shard, const struct sti_request *request,
                          struct sti_task *task);
@@ -154,8 +155,9 @@ struct coordinator_listing {
 /* Plan a listing. @thread any
  * @return STI_OK; STI_E_UNAVAILABLE if it would be incomplete, unless `allow_partial` is set. For
  *         a partition without a leader, only one node of the ring returns that */
-int coordinator_listing_begin(const struct coordinator *coordinator, bool allow_partial,
-                              struct coordinator_listing *listing, struct sti_err *err);
+[[nodiscard]] int coordinator_listing_begin(const struct coordinator *coordinator,
+                                            bool allow_partial, struct coordinator_listing *listing,
+                                            struct sti_err *err);
 /* Return the first shard to visit whose index is at least `from`, or -1. */
 int32_t coordinator_listing_next(const struct coordinator_listing *listing, int32_t from);
 
@@ -172,8 +174,8 @@ void coordinator_schedule(struct coordinator_shard *shard, uint64_t due_us);
 /* Check that the shard is SERVING, and that this node still leads its partition.
  * @param leader  out: the node to ask next, which is this one during a load; or -1
  * @return STI_OK, STI_E_COORDINATOR_MOVED, STI_E_UNAVAILABLE */
-int coordinator_check_serving(struct coordinator_shard *shard, int32_t *leader,
-                              struct sti_err *err);
+[[nodiscard]] int coordinator_check_serving(struct coordinator_shard *shard, int32_t *leader,
+                                            struct sti_err *err);
 /* Unload the shard now, and load it again after a delay. */
 void coordinator_reload(struct coordinator_shard *shard, uint64_t delay_us);
 

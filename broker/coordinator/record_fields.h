@@ -52,7 +52,7 @@ static inline bool broker_is_text(const char *text, size_t max)
 }
 
 /* Check the name of a group. @return STI_OK, STI_E_INVALID_ARGUMENT */
-static inline int broker_group_name_check(const char *group, struct sti_err *err)
+[[nodiscard]] static inline int broker_group_name_check(const char *group, struct sti_err *err)
 {
     return group != NULL && group[0] != '\0' && broker_is_text(group, BROKER_GROUP_NAME_MAX)
                ? STI_OK
@@ -62,7 +62,7 @@ static inline int broker_group_name_check(const char *group, struct sti_err *err
 }
 
 /* Check a transactional id. @return STI_OK, STI_E_INVALID_ARGUMENT */
-static inline int broker_transactional_id_check(const char *id, struct sti_err *err)
+[[nodiscard]] static inline int broker_transactional_id_check(const char *id, struct sti_err *err)
 {
     return id != NULL && id[0] != '\0' && broker_is_text(id, STI_TRANSACTIONAL_ID_MAX)
                ? STI_OK

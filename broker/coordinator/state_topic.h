@@ -36,11 +36,11 @@ void state_topic_stop(struct state_topic *state_topic);
 void state_topic_fini(struct state_topic *state_topic);
 /* Find the partition for a key, and its leader. If the topic is missing, start to create it.
  * @return STI_OK, STI_E_UNAVAILABLE */
-int state_topic_find(struct state_topic *state_topic, const char *key, int32_t *index,
-                     int32_t *leader, struct sti_err *err);
+[[nodiscard]] int state_topic_find(struct state_topic *state_topic, const char *key, int32_t *index,
+                                   int32_t *leader, struct sti_err *err);
 /* The same for a client that asks where to go: see broker_guess_leader. */
-int state_topic_find_for_client(struct state_topic *state_topic, const char *key, int32_t *leader,
-                                struct sti_err *err);
+[[nodiscard]] int state_topic_find_for_client(struct state_topic *state_topic, const char *key,
+                                              int32_t *leader, struct sti_err *err);
 
 /* ---- replay.c: on the strand of the coordinator ---------------------------------------------- */
 
@@ -208,8 +208,9 @@ void broker_backlog_add(struct broker_backlog *backlog, const char *client,
  * compaction. */
 void broker_backlog_watch(struct broker_backlog *backlog, struct broker_partition *part);
 /* Check that a client has not added too much to a long log. @return STI_OK, STI_E_THROTTLED */
-int broker_backlog_admit(struct broker_backlog *backlog, const struct sti_request *request,
-                         uint32_t *retry_after_ms, struct sti_err *err);
+[[nodiscard]] int broker_backlog_admit(struct broker_backlog *backlog,
+                                       const struct sti_request *request, uint32_t *retry_after_ms,
+                                       struct sti_err *err);
 /* Begin a batch. @return false if there is no entry */
 bool broker_backlog_begin(struct broker_backlog *backlog);
 /* Take the next entry for this batch. @return NULL if all clients have had their turns */

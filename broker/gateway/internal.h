@@ -230,7 +230,7 @@ void gateway_work_begin(struct sti_gateway_client *client);
 /* Wake the client, and drop that reference. Any thread. */
 void gateway_work_end(struct sti_gateway_client *client);
 /* @return STI_OK, or the status with which the client has ended */
-int gateway_check_alive(const struct sti_gateway_client *client, struct sti_err *err);
+[[nodiscard]] int gateway_check_alive(const struct sti_gateway_client *client, struct sti_err *err);
 /* If a quota has refused a request, note until when. Only in a poll. @return true if so */
 bool gateway_note_quota(struct sti_gateway_client *client, const struct forward_result *result);
 
@@ -251,17 +251,17 @@ void gateway_login_fini(struct sti_gateway_client *client);
 /* ---- rights.c ------------------------------------------------------------------------------- */
 
 /* @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_NO_MEMORY */
-int gateway_scope_new(const struct sti_gateway_plugin *plugin, struct gateway_scope **out,
-                      struct sti_err *err);
+[[nodiscard]] int gateway_scope_new(const struct sti_gateway_plugin *plugin,
+                                    struct gateway_scope **out, struct sti_err *err);
 /* NULL is allowed. */
 void gateway_scope_free(struct gateway_scope *scope);
 /* Check that a plugin has declared an operation on a topic. Other clients pass. Nothing is audited.
  * @return STI_OK, STI_E_PERMISSION_DENIED */
-int gateway_scope_check(const struct sti_gateway_client *client, int operation, const char *topic,
-                        struct sti_err *err);
+[[nodiscard]] int gateway_scope_check(const struct sti_gateway_client *client, int operation,
+                                      const char *topic, struct sti_err *err);
 /* These implement sti_gateway.authorize and sti_gateway.audit_change. */
-int gateway_access_authorize(void *self, const struct sti_gateway_access *access,
-                             struct sti_err *err);
+[[nodiscard]] int gateway_access_authorize(void *self, const struct sti_gateway_access *access,
+                                           struct sti_err *err);
 void gateway_access_audit(void *self, const struct sti_gateway_access *access);
 int gateway_charge_read(struct sti_gateway_client *client, const char *topic, uint64_t bytes,
                         uint32_t *wait_ms);
@@ -270,8 +270,8 @@ int gateway_admit_read(struct sti_gateway_client *client, const char *topic, uin
                        uint32_t *wait_ms);
 /* Check the scope and the rules. Only a refusal is audited, because the leader audits each request.
  * @return as broker_authorize */
-int gateway_authorize(struct sti_gateway_client *client, int operation, const char *topic,
-                      struct sti_err *err);
+[[nodiscard]] int gateway_authorize(struct sti_gateway_client *client, int operation,
+                                    const char *topic, struct sti_err *err);
 
 /* ---- topics.c ------------------------------------------------------------------------------- */
 
@@ -288,19 +288,21 @@ bool gateway_topic_is_hidden(const char *topic);
 /* ---- publish.c ------------------------------------------------------------------------------ */
 
 /* Implements sti_gateway.publish. */
-int gateway_publish(struct sti_gateway_client *client, const struct sti_gateway_message *message,
-                    uint64_t tag, struct sti_err *err);
+[[nodiscard]] int gateway_publish(struct sti_gateway_client *client,
+                                  const struct sti_gateway_message *message, uint64_t tag,
+                                  struct sti_err *err);
 /* End a round, begin the next, and report results. */
 void gateway_publish_poll(struct sti_gateway_client *client);
 
 /* ---- subscribe.c ---------------------------------------------------------------------------- */
 
 /* These implement the slots of sti_gateway. */
-int gateway_subscribe(struct sti_gateway_client *client,
-                      const struct sti_gateway_subscription *from, uint64_t tag,
-                      struct sti_err *err);
-int gateway_follow(struct sti_gateway_client *client, const struct sti_gateway_start *start,
-                   uint64_t tag, struct sti_err *err);
+[[nodiscard]] int gateway_subscribe(struct sti_gateway_client *client,
+                                    const struct sti_gateway_subscription *from, uint64_t tag,
+                                    struct sti_err *err);
+[[nodiscard]] int gateway_follow(struct sti_gateway_client *client,
+                                 const struct sti_gateway_start *start, uint64_t tag,
+                                 struct sti_err *err);
 void gateway_unsubscribe(struct sti_gateway_client *client, uint64_t tag);
 /* Start new subscriptions, and deliver records. With `checks`, follow rights and topics. */
 void gateway_subscriptions_poll(struct sti_gateway_client *client, bool checks);
@@ -314,7 +316,8 @@ struct gateway_subscription *gateway_subscription_find(struct sti_gateway_client
                                                        uint64_t tag);
 /* Charge memory that stays for long. Records leave a part of the pool free for that.
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED */
-int gateway_charge(struct sti_gateway_client *client, uint64_t bytes, struct sti_err *err);
+[[nodiscard]] int gateway_charge(struct sti_gateway_client *client, uint64_t bytes,
+                                 struct sti_err *err);
 /* Begin to read a partition. @param from  an offset, or STI_FROM_*
  * @return NULL if the client has no memory left; `err` then has STI_E_RESOURCE_EXHAUSTED */
 struct gateway_position *gateway_position_new(struct sti_gateway_client *client,
@@ -330,7 +333,8 @@ void gateway_position_free(struct gateway_position *position);
 
 /* Check an expression, and create the state for its subscription.
  * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_NO_MEMORY */
-int gateway_pattern_new(const char *expression, struct gateway_pattern **out, struct sti_err *err);
+[[nodiscard]] int gateway_pattern_new(const char *expression, struct gateway_pattern **out,
+                                      struct sti_err *err);
 /* Call it after the positions are freed. NULL is ignored. */
 void gateway_pattern_free(struct sti_gateway_client *client, struct gateway_pattern *pattern);
 /* The match with this topic ID, or NULL. */
@@ -338,14 +342,15 @@ const struct gateway_match *gateway_pattern_find(const struct gateway_pattern *p
                                                  const uint8_t id[16]);
 /* Make the matches and their positions follow the rules and the cluster state. Only in a poll.
  * @return STI_OK; STI_E_THROTTLED (call again), STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY */
-int gateway_pattern_refresh(struct sti_gateway_client *client,
-                            struct gateway_subscription *subscription, struct sti_err *err);
+[[nodiscard]] int gateway_pattern_refresh(struct sti_gateway_client *client,
+                                          struct gateway_subscription *subscription,
+                                          struct sti_err *err);
 
 /* ---- group.c -------------------------------------------------------------------------------- */
 
 /* These implement the slots of sti_gateway. */
-int gateway_join_group(struct sti_gateway_client *client, const char *pattern, uint64_t tag,
-                       struct sti_err *err);
+[[nodiscard]] int gateway_join_group(struct sti_gateway_client *client, const char *pattern,
+                                     uint64_t tag, struct sti_err *err);
 void gateway_leave_group(struct sti_gateway_client *client, uint64_t tag);
 void gateway_commit(struct sti_gateway_partition *partition, int64_t offset, int32_t leader_epoch);
 void gateway_rewind(struct sti_gateway_partition *partition);
@@ -391,8 +396,8 @@ bool gateway_last_continue(struct gateway_position *position, const struct forwa
 /* ---- sync.c --------------------------------------------------------------------------------- */
 
 /* These implement the slots of sti_gateway. */
-int gateway_sync(struct sti_gateway_client *client, uint64_t tag, uint64_t sync_tag,
-                 struct sti_err *err);
+[[nodiscard]] int gateway_sync(struct sti_gateway_client *client, uint64_t tag, uint64_t sync_tag,
+                               struct sti_err *err);
 int64_t gateway_position(struct sti_gateway_client *client, uint64_t tag, int32_t partition);
 int64_t gateway_skipped_to(struct sti_gateway_client *client, uint64_t tag, int32_t partition);
 /* True if a sync is newer than the last comparison of its subscription with the cluster state. */
@@ -419,12 +424,14 @@ void gateway_syncs_end(struct sti_gateway_client *client, struct gateway_subscri
 /* ---- ensure.c ------------------------------------------------------------------------------- */
 
 /* Implement sti_gateway.reserve_topic and unreserve_topic. */
-int gateway_reserve_topic(void *self, const char *instance, const struct sti_gateway_topic *topic,
-                          struct sti_gateway_reservation **out, struct sti_err *err);
+[[nodiscard]] int gateway_reserve_topic(void *self, const char *instance,
+                                        const struct sti_gateway_topic *topic,
+                                        struct sti_gateway_reservation **out, struct sti_err *err);
 void gateway_unreserve_topic(struct sti_gateway_reservation *reservation);
 /* Implements sti_gateway.ensure_topic. */
-int gateway_ensure_topic(struct sti_gateway_client *client, const struct sti_gateway_topic *topic,
-                         uint64_t tag, struct sti_err *err);
+[[nodiscard]] int gateway_ensure_topic(struct sti_gateway_client *client,
+                                       const struct sti_gateway_topic *topic, uint64_t tag,
+                                       struct sti_err *err);
 /* Look for the topics, create them, and report results. */
 void gateway_ensures_poll(struct sti_gateway_client *client);
 

@@ -43,8 +43,9 @@ void group_apply_call(struct group_shard *shard, struct sti_group_call *call, in
                       int64_t now_ms);
 /* Return the error for the clients of a failed write.
  * @param leader  as with coordinator_check_serving */
-int group_write_error(struct group_shard *shard, const struct state_topic_writer *writer,
-                      int32_t *leader, struct sti_err *err);
+[[nodiscard]] int group_write_error(struct group_shard *shard,
+                                    const struct state_topic_writer *writer, int32_t *leader,
+                                    struct sti_err *err);
 /* The partition of an entry. NULL if the entry has failed, or if its topic was deleted. */
 struct group_partition *group_offset_partition(const struct consumer_group *group,
                                                const struct sti_group_row *entry);
@@ -68,9 +69,9 @@ void group_fail_commits(struct group_shard *shard, int status, int32_t leader,
 
 /* Like group_commit_offsets, for a commit in a transaction whose entries are all valid.
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_UNAVAILABLE */
-int group_txn_commit_offsets(struct group_shard *shard, struct consumer_group *group,
-                             struct sti_group_call *call, size_t len, struct pool_account *payer,
-                             struct sti_err *err);
+[[nodiscard]] int group_txn_commit_offsets(struct group_shard *shard, struct consumer_group *group,
+                                           struct sti_group_call *call, size_t len,
+                                           struct pool_account *payer, struct sti_err *err);
 /* Take over such a commit from the queue. */
 void group_txn_dequeue(struct group_shard *shard, struct sti_group_call *copy);
 /* Start the writes of those commits. The batch with the earlier commits must have been started. */
@@ -79,8 +80,8 @@ void group_txn_write(struct coordinator_shard *base);
  * @return the number of its commits in transactions */
 uint32_t group_txn_cancel(struct consumer_group *group);
 /* Apply a record of the load. */
-int group_replay(struct group_shard *shard, const struct sti_batch_header *header,
-                 const struct sti_record *record, struct sti_err *err);
+[[nodiscard]] int group_replay(struct group_shard *shard, const struct sti_batch_header *header,
+                               const struct sti_record *record, struct sti_err *err);
 /* Let a read of stable offsets follow a write, if its group commits in transactions. A deposed
  * coordinator would give old offsets, and the records after them would be processed twice.
  * @return false if the call needs no write; otherwise `resume` runs after it, or the call fails */
@@ -99,7 +100,7 @@ void group_await_refresh(struct group_shard *shard, struct sti_group_call *call,
                          group_resume_fn *resume);
 /* Check that a group, which may be NULL, has no pending offsets.
  * @return STI_OK, STI_E_UNSTABLE_OFFSET */
-int group_check_stable(const struct consumer_group *group, struct sti_err *err);
+[[nodiscard]] int group_check_stable(const struct consumer_group *group, struct sti_err *err);
 /* Apply the outcomes of transactions, and end the waits that are over. It may read the log.
  * @param all  false: only for shard->ended and shard->woken */
 void group_txn_settle(struct group_shard *shard, bool all);
@@ -113,9 +114,9 @@ struct broker_open_transaction group_txn_oldest(const struct consumer_group *gro
                                                 uint64_t now_us);
 /* Apply the rule of STI_TRANSACTION_SAME_CONNECTION. @param leader  out, after a refusal by it
  * @return STI_OK, STI_E_UNAVAILABLE, STI_E_RESOURCE_EXHAUSTED */
-int group_admit_caller(struct group_shard *shard, struct consumer_group *group,
-                       const struct sti_group_call *call, struct pool_account *payer,
-                       int32_t *leader, struct sti_err *err);
+[[nodiscard]] int group_admit_caller(struct group_shard *shard, struct consumer_group *group,
+                                     const struct sti_group_call *call, struct pool_account *payer,
+                                     int32_t *leader, struct sti_err *err);
 /* Forget the connections of the group's producers if all were idle for an hour. */
 void group_expire_callers(struct consumer_group *group, uint64_t now_us);
 

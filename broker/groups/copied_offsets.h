@@ -16,7 +16,7 @@ bool group_commits_copies(struct broker *broker, const struct consumer_group *gr
                           const struct sti_group_call *call);
 /* Check that the plugin neither reads nor has read these topics.
  * @return STI_OK, STI_E_PRECONDITION */
-int group_copies_check(struct broker *broker, const struct consumer_group *group,
-                       const struct sti_group_call *call, struct sti_err *err);
+[[nodiscard]] int group_copies_check(struct broker *broker, const struct consumer_group *group,
+                                     const struct sti_group_call *call, struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_GROUPS_COPIED_OFFSETS_H */

@@ -108,15 +108,15 @@ void broker_groups_fini(struct broker *broker);
 /* Bind the assignment plugins, at the start and after a reload. Groups use them from their next
  * assignment on. @param name  the default instance; NULL: the only one, if there is one
  * @return STI_OK, STI_E_NOT_FOUND, STI_E_PRECONDITION (there are several), STI_E_ABI_MISMATCH */
-int broker_groups_bind(struct broker *broker, const char *name, struct sti_err *err);
+[[nodiscard]] int broker_groups_bind(struct broker *broker, const char *name, struct sti_err *err);
 /* Find an assignor by its name. Any thread. @return NULL if there is none */
 struct group_assignor *group_assignor_find(const struct group_assignors *set, const char *name);
 /* The assignor that most members ask for, or else the default. NULL if the set is empty. */
 struct group_assignor *group_assignor_for(const struct group_assignors *set,
                                           const struct consumer_group *group);
 /* Check that a reload keeps the assignors that groups have used. @return STI_OK, STI_E_CONFIG */
-int broker_assignors_check(struct broker *broker, struct reload_bindings planned,
-                           struct sti_err *err);
+[[nodiscard]] int broker_assignors_check(struct broker *broker, struct reload_bindings planned,
+                                         struct sti_err *err);
 /* True if an assignment instance may be called now or later. Any thread. */
 bool broker_groups_use(struct broker *broker, const struct sti_binding *assignment);
 /* The callback for a partition that was opened or has a new role. Ignores other topics. */
@@ -150,10 +150,11 @@ bool broker_groups_stopped(struct broker *broker, uint32_t deadline_ms);
 
 /* ---- struct sti_broker documents these calls and their errors ------------------------------- */
 
-int broker_group_poll(void *self, struct sti_group_poll *call, struct sti_err *err);
+[[nodiscard]] int broker_group_poll(void *self, struct sti_group_poll *call, struct sti_err *err);
 void broker_group_poll_cancel(void *self, struct sti_group_poll *call, bool client_gone);
-int broker_group_call(void *self, struct sti_group_call *call, struct sti_err *err);
-int broker_group_classic(void *self, struct sti_group_classic *call, struct sti_err *err);
+[[nodiscard]] int broker_group_call(void *self, struct sti_group_call *call, struct sti_err *err);
+[[nodiscard]] int broker_group_classic(void *self, struct sti_group_classic *call,
+                                       struct sti_err *err);
 void broker_group_classic_cancel(void *self, struct sti_group_classic *call);
 
 #endif /* STREAMIT_BROKER_GROUPS_GROUPS_H */

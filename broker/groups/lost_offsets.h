@@ -13,8 +13,9 @@ int32_t group_epoch_to_check(struct broker *broker, const struct group_topic *to
                              int32_t partition);
 /* Like group_fetch_offsets, but no offset is beyond the start of a later loss. After STI_OK
  * the call completes, possibly later, and with STI_E_UNAVAILABLE while a leader is not ready. */
-int group_fetch_checked_offsets(struct group_shard *shard, struct sti_group_call *call, bool stable,
-                                struct sti_err *err);
+[[nodiscard]] int group_fetch_checked_offsets(struct group_shard *shard,
+                                              struct sti_group_call *call, bool stable,
+                                              struct sti_err *err);
 /* After a power failure of a single node, remove the loaded members of the classic protocol. They
  * would continue at the positions in their memory, and commit those. Call it after a load. */
 void group_evict_after_power_loss(struct group_shard *shard);

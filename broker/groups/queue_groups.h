@@ -26,8 +26,8 @@ void group_queues_resume(struct group_shard *shard, const struct catalog_image *
 
 /* Check that a group is a queue group, or that it is not. NULL and a group that was never used pass
  * both checks. @return STI_OK, or `refusal` */
-int group_check_kind(const struct consumer_group *group, bool of_queue, int refusal,
-                     struct sti_err *err);
+[[nodiscard]] int group_check_kind(const struct consumer_group *group, bool of_queue, int refusal,
+                                   struct sti_err *err);
 /* Make a group that has passed that check a queue group. This is stored before its next commit. */
 void group_make_queue(struct group_shard *shard, struct consumer_group *group);
 /* True if a reset makes its group a queue group: the group was never used, and the call says so or
@@ -40,12 +40,12 @@ uint64_t group_rejoin_left_us(struct group_shard *shard, const struct consumer_g
  * workers.
  * @return STI_OK, STI_E_NOT_FOUND, STI_E_PRECONDITION, STI_E_UNAVAILABLE (it may have workers),
  * STI_E_INVALID_ARGUMENT (a transaction) */
-int group_queue_check_call(struct group_shard *shard, const struct sti_group_call *call,
-                           struct sti_err *err);
+[[nodiscard]] int group_queue_check_call(struct group_shard *shard,
+                                         const struct sti_group_call *call, struct sti_err *err);
 /* Run STI_GROUP_DELETE_OFFSETS with STI_GROUP_OF_QUEUE. After STI_OK the call completes by itself.
  * @return STI_OK, STI_E_NOT_FOUND, STI_E_UNAVAILABLE */
-int group_queue_delete_offsets(struct group_shard *shard, struct sti_group_call *call,
-                               struct sti_err *err);
+[[nodiscard]] int group_queue_delete_offsets(struct group_shard *shard, struct sti_group_call *call,
+                                             struct sti_err *err);
 /* Have all leaders drop their state after a stored reset or deletion, and then complete its
  * call. */
 void group_queue_drop(struct group_shard *shard, struct sti_group_call *call);
@@ -60,9 +60,9 @@ void group_queue_remind(struct broker *broker, const struct consumer_group *grou
 
 /* Run the heartbeat of a worker. After STI_OK it has completed or waits.
  * @param new_id  the id for a joining worker that has not chosen one */
-int group_queue_heartbeat(struct group_shard *shard, struct consumer_group *group,
-                          struct sti_group_poll *call, const char *new_id,
-                          struct pool_account *payer, struct sti_err *err);
+[[nodiscard]] int group_queue_heartbeat(struct group_shard *shard, struct consumer_group *group,
+                                        struct sti_group_poll *call, const char *new_id,
+                                        struct pool_account *payer, struct sti_err *err);
 /* Set `assignment` in the description of each worker that lacks some leaders.
  * @param info  with its entries @param workers  in the order of the group's members
  * @return the memory of the assignments, which the caller frees */

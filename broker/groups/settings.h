@@ -6,7 +6,8 @@
 #include "streamit/broker_queues.h"
 
 /* Implements sti_broker.group_settings, which documents it. */
-int broker_group_settings(void *self, struct sti_group_settings *call, struct sti_err *err);
+[[nodiscard]] int broker_group_settings(void *self, struct sti_group_settings *call,
+                                        struct sti_err *err);
 
 struct broker;
 

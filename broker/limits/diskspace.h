@@ -194,7 +194,7 @@ enum { BROKER_DATA_DISK_BIT = 1 /* the disk of the data folder */ };
 uint32_t broker_disk_bit(const struct broker_disk *disk);
 /* Refuse work on a separate disk that is down, because the thread might never
  * return. Any thread. @return STI_OK, STI_E_IO */
-int broker_disk_check_usable(const struct broker_disk *disk, struct sti_err *err);
+[[nodiscard]] int broker_disk_check_usable(const struct broker_disk *disk, struct sti_err *err);
 /* True if free space is below twice the threshold for slowing appends; in memory, below half of the
  * limit. Tiered topics then delete all that they have uploaded. Any thread. */
 static inline bool broker_disk_is_tight(const struct broker_disk *disk)
@@ -204,15 +204,17 @@ static inline bool broker_disk_is_tight(const struct broker_disk *disk)
 /* Check whether a batch of `bytes` may be queued. Takes no lock and does no I/O. Any thread.
  * @param retry_after_ms  out, set with STI_E_THROTTLED
  * @return STI_OK, STI_E_THROTTLED, STI_E_DISK_FULL */
-int broker_disk_admit(struct broker_disk *disk, uint64_t bytes, uint32_t *retry_after_ms,
-                      struct sti_err *err);
+[[nodiscard]] int broker_disk_admit(struct broker_disk *disk, uint64_t bytes,
+                                    uint32_t *retry_after_ms, struct sti_err *err);
 /* Check whether `bytes` may be passed to storage. Measures the disk first if much was appended
  * since the last check, and may block then.
  * @return STI_OK, STI_E_DISK_FULL */
-int broker_disk_check_append(struct broker_disk *disk, uint64_t bytes, struct sti_err *err);
+[[nodiscard]] int broker_disk_check_append(struct broker_disk *disk, uint64_t bytes,
+                                           struct sti_err *err);
 /* The same for a replica that a move has added. It fails before producers would be slowed.
  * @return STI_OK, STI_E_UNAVAILABLE */
-int broker_disk_check_copy(struct broker_disk *disk, uint64_t bytes, struct sti_err *err);
+[[nodiscard]] int broker_disk_check_copy(struct broker_disk *disk, uint64_t bytes,
+                                         struct sti_err *err);
 /* Estimate the free bytes: the last measurement, less what was appended since. Any thread. */
 uint64_t broker_disk_free_bytes(const struct broker_disk *disk);
 /* True if internal topics and markers may use `bytes` of the space below the read-only
@@ -227,8 +229,8 @@ void broker_reserve_charge(struct broker *broker, const struct sti_request *requ
 /* Check that a client has not used its share of that reserve. The share is a 16th of the reserve,
  * or as much as is still left for the others, whichever is more. Any thread.
  * @return STI_OK, STI_E_THROTTLED */
-int broker_reserve_check(struct broker *broker, const struct sti_request *request,
-                         uint32_t *retry_after_ms, struct sti_err *err);
+[[nodiscard]] int broker_reserve_check(struct broker *broker, const struct sti_request *request,
+                                       uint32_t *retry_after_ms, struct sti_err *err);
 /* Record that an append of `bytes` has ended with `status`. Measures the disk if it was full.
  * @return true if *err was replaced by a message that gives the needed and the free bytes
  * @thread any executor thread */
@@ -241,7 +243,7 @@ bool broker_disk_may_inline(const struct broker_disk *disk, uint64_t bytes);
 void broker_disk_inline_done(struct broker_disk *disk, bool slow);
 enum { BROKER_PARTITION_BYTES = 32 << 10 /* disk space for the files of an empty partition */ };
 /* Check whether partitions may be created on a storage instance. @return STI_OK, STI_E_DISK_FULL */
-int broker_disk_check_create(struct broker *broker, const char *storage, const char *topic,
-                             struct sti_err *err);
+[[nodiscard]] int broker_disk_check_create(struct broker *broker, const char *storage,
+                                           const char *topic, struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_LIMITS_DISKSPACE_H */

@@ -23,14 +23,16 @@ struct broker_identities {
 
 /* Check the configured providers. @param auth_caps  of broker.auth; 0 if it is not set
  * @return STI_OK, STI_E_CONFIG  @thread main */
-int broker_identities_check(struct broker *broker, uint64_t auth_caps, struct sti_err *err);
+[[nodiscard]] int broker_identities_check(struct broker *broker, uint64_t auth_caps,
+                                          struct sti_err *err);
 /* Bind those that have started. @return STI_OK, or an error of sti_host.bind  @thread main */
-int broker_identities_bind(struct broker *broker, struct sti_err *err);
+[[nodiscard]] int broker_identities_bind(struct broker *broker, struct sti_err *err);
 
 /* Call `login_policy` of the auth plugin. The node must have a provider.
  * @return STI_OK, STI_E_UNAUTHENTICATED */
-int broker_login_policy(const struct broker *broker, const struct sti_credentials *from,
-                        struct sti_login_policy *out, struct sti_err *err);
+[[nodiscard]] int broker_login_policy(const struct broker *broker,
+                                      const struct sti_credentials *from,
+                                      struct sti_login_policy *out, struct sti_err *err);
 /* Check what a provider has returned, and leave the cause of an error in result->err.
  * @return one of the four results of identity.h */
 int broker_provider_result(const struct broker *broker, const struct broker_provider *provider,
@@ -38,19 +40,22 @@ int broker_provider_result(const struct broker *broker, const struct broker_prov
 
 /* Set the token of a login whose password a provider has accepted.
  * @return STI_OK, STI_E_UNAUTHENTICATED */
-int broker_identity_accept_password(const struct broker *broker,
-                                    const struct broker_provider *provider,
-                                    const struct sti_verification *result, struct sti_login *call);
+[[nodiscard]] int broker_identity_accept_password(const struct broker *broker,
+                                                  const struct broker_provider *provider,
+                                                  const struct sti_verification *result,
+                                                  struct sti_login *call);
 /* Verify the bearer token that is the secret of a login, and set the token of its session.
  * @param claimed  the name that the token must prove; "": any
  * @return STI_OK, STI_E_UNAUTHENTICATED, STI_E_UNAVAILABLE */
-int broker_identity_login(const struct broker *broker, struct sti_login *call, const char *claimed);
+[[nodiscard]] int broker_identity_login(const struct broker *broker, struct sti_login *call,
+                                        const char *claimed);
 
 /* Find the principal of a provider's bearer token, or of a token from the two functions above.
  * @return STI_OK, STI_E_UNAUTHENTICATED, STI_E_UNAVAILABLE; STI_E_NOT_FOUND: the credentials are of
  * another kind, and `err` is unchanged */
-int broker_identity_authenticate(const struct broker *broker, const struct sti_credentials *from,
-                                 char *principal, size_t principal_max, struct sti_err *err);
+[[nodiscard]] int broker_identity_authenticate(const struct broker *broker,
+                                               const struct sti_credentials *from, char *principal,
+                                               size_t principal_max, struct sti_err *err);
 /* Identify a bearer token that broker_identity_authenticate accepts, for a logout.
  * @return the time at which it expires; 0 if it never does, or is no such token */
 int64_t broker_identity_token_find(const struct broker *broker, const struct sti_credentials *from,

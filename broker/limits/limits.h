@@ -67,17 +67,17 @@ void broker_limits_fini(struct broker *broker);
 void broker_limits_stop(struct broker *broker);
 /* Set the quotas.
  * @return STI_OK, STI_E_CONFIG (a quota, or an unused auth plugin) */
-int broker_limits_check(struct broker *broker, struct sti_err *err);
+[[nodiscard]] int broker_limits_check(struct broker *broker, struct sti_err *err);
 /* Bind the auth plugin, and register the metrics. @return STI_OK, or an error of sti_host.bind */
-int broker_limits_bind(struct broker *broker, struct sti_err *err);
+[[nodiscard]] int broker_limits_bind(struct broker *broker, struct sti_err *err);
 
 /* ---- admission.c ---------------------------------------------------------------------------- */
 
 /* Take `amount` from a budget, until broker_budget_leave returns `reservation`.
  * @return STI_OK, STI_E_THROTTLED, STI_E_NO_MEMORY */
-int broker_budget_enter(struct broker_budget *budget, const struct sti_request *request,
-                        uint64_t amount, struct broker_reservation *reservation,
-                        struct sti_err *err);
+[[nodiscard]] int broker_budget_enter(struct broker_budget *budget,
+                                      const struct sti_request *request, uint64_t amount,
+                                      struct broker_reservation *reservation, struct sti_err *err);
 void broker_budget_leave(struct broker_budget *budget,
                          const struct broker_reservation *reservation);
 /* Destroy the pool. Every reservation must have been returned. */
@@ -85,7 +85,7 @@ void broker_budget_fini(struct broker_budget *budget);
 /* Return a reservation to the produce budget, and resume waiting transports that now fit. */
 void broker_admission_leave(struct broker *broker, const struct broker_reservation *reservation);
 /* Implements sti_broker.admit. @return STI_OK, STI_E_THROTTLED (admit->resume will run) */
-int broker_admit(void *self, struct sti_admit *admit);
+[[nodiscard]] int broker_admit(void *self, struct sti_admit *admit);
 
 /* ---- authorize.c ---------------------------------------------------------------------------- */
 
@@ -98,27 +98,27 @@ extern const struct sti_request
  * @param action  the action for the audit log; NULL: the name of the operation
  * @return STI_OK, STI_E_PERMISSION_DENIED, STI_E_THROTTLED (the audit log is full),
  * STI_E_UNAVAILABLE (see broker_check_auth_plugin) */
-int broker_authorize_action(struct broker *broker, const struct sti_request *request, int operation,
-                            int resource, const char *name, const char *action,
-                            struct sti_err *err);
+[[nodiscard]] int broker_authorize_action(struct broker *broker, const struct sti_request *request,
+                                          int operation, int resource, const char *name,
+                                          const char *action, struct sti_err *err);
 /* broker_authorize_action for a topic, or for the cluster if `topic` is "". */
-int broker_authorize(struct broker *broker, const struct sti_request *request, int operation,
-                     const char *topic, struct sti_err *err);
+[[nodiscard]] int broker_authorize(struct broker *broker, const struct sti_request *request,
+                                   int operation, const char *topic, struct sti_err *err);
 /* broker_authorize_action for the topic of an entry, which may have an ID and no name. Rules name
  * topics, so the name is looked up first. A refusal does not reveal it.
  * @param name    in: the name in the entry. Out: the name of the topic, possibly in `buffer`
  * @return as broker_authorize_action; STI_E_UNKNOWN_TOPIC if the entry has only an unknown ID */
-int broker_authorize_partition(struct broker *broker, const struct sti_request *request,
-                               int operation, const char *action, const char **name,
-                               const uint8_t id[16], char buffer[STI_TOPIC_NAME_MAX + 1],
-                               struct sti_err *err);
+[[nodiscard]] int
+broker_authorize_partition(struct broker *broker, const struct sti_request *request, int operation,
+                           const char *action, const char **name, const uint8_t id[16],
+                           char buffer[STI_TOPIC_NAME_MAX + 1], struct sti_err *err);
 /* Authorize without an audit event, for example to filter a list or to repeat a check. */
 bool broker_is_authorized(struct broker *broker, const struct sti_request *request, int operation,
                           int resource, const char *name);
 /* True if the auth plugin has users, and lets this principal change them. Nothing is audited. */
 bool broker_is_superuser(const struct broker_limits *limits, const char *principal);
 /* Check the principal that an auth plugin gives to a client. @return STI_OK, STI_E_UNAUTHENTICATED */
-int broker_check_not_plugin(const char *principal, struct sti_err *err);
+[[nodiscard]] int broker_check_not_plugin(const char *principal, struct sti_err *err);
 /* True if this node has an auth plugin that refuses anonymous clients on some listener, or forbids
  * them to alter the cluster or to read all topics. */
 bool broker_is_secured(struct broker *broker);
@@ -127,41 +127,44 @@ bool broker_is_secured(struct broker *broker);
 void broker_set_secured_node(struct broker *broker, int32_t secured_node);
 /* Fail if this node has no auth plugin but another node is secured.
  * @return STI_OK, STI_E_UNAVAILABLE */
-int broker_check_auth_plugin(const struct broker *broker, struct sti_err *err);
+[[nodiscard]] int broker_check_auth_plugin(const struct broker *broker, struct sti_err *err);
 /* Audit a request that needs no permission, such as a list.
  * @return STI_OK, STI_E_THROTTLED, STI_E_UNAVAILABLE (see broker_check_auth_plugin) */
-int broker_audit_unrestricted(struct broker *broker, const struct sti_request *request,
-                              const char *action, int resource, struct sti_err *err);
+[[nodiscard]] int broker_audit_unrestricted(struct broker *broker,
+                                            const struct sti_request *request, const char *action,
+                                            int resource, struct sti_err *err);
 /* Audit a change that was committed. */
 void broker_audit_done(struct broker *broker, const struct sti_request *request, int operation,
                        int resource, const char *name);
 /* Add an event to the audit log. @return STI_OK, STI_E_THROTTLED */
-int broker_audit(struct broker *broker, struct sti_audit event, struct sti_err *err);
+[[nodiscard]] int broker_audit(struct broker *broker, struct sti_audit event, struct sti_err *err);
 /* Implements sti_broker.authenticate.
  * @return STI_OK, STI_E_UNAUTHENTICATED, STI_E_UNSUPPORTED (mechanism), STI_E_UNAVAILABLE */
-int broker_authenticate(void *self, const struct sti_credentials *credentials, char *principal,
-                        size_t principal_max, struct sti_err *err);
+[[nodiscard]] int broker_authenticate(void *self, const struct sti_credentials *credentials,
+                                      char *principal, size_t principal_max, struct sti_err *err);
 /* Implements sti_broker.authorize. Returns the same errors as broker_authorize_action. */
-int broker_authorize_resource(void *self, const struct sti_request *request, int operation,
-                              int resource, const char *name, struct sti_err *err);
+[[nodiscard]] int broker_authorize_resource(void *self, const struct sti_request *request,
+                                            int operation, int resource, const char *name,
+                                            struct sti_err *err);
 
 /* ---- request_context.c ---------------------------------------------------------------------- */
 
 /* Returns STI_OK, or STI_E_UNAVAILABLE while the node is starting, draining or stopped. */
-int broker_node_check_serving(struct broker *broker, struct sti_err *err);
+[[nodiscard]] int broker_node_check_serving(struct broker *broker, struct sti_err *err);
 /* Run the first checks of every request: node state, deadline and request quota. STI_E_UNAVAILABLE
  * and STI_E_THROTTLED also set both *retry_after_ms and request->retry_after_ms.
  * @param request  may be NULL
  * @param now_us   the monotonic time
  * @return STI_OK, STI_E_UNAVAILABLE, STI_E_TIMED_OUT, STI_E_THROTTLED */
-int broker_request_enter(struct broker *broker, const struct sti_request *request, uint64_t now_us,
-                         uint32_t *retry_after_ms, struct sti_err *err);
+[[nodiscard]] int broker_request_enter(struct broker *broker, const struct sti_request *request,
+                                       uint64_t now_us, uint32_t *retry_after_ms,
+                                       struct sti_err *err);
 /* These implement sti_broker.limits_time and sti_broker.charge_time. */
 bool broker_limits_time(void *self);
 uint32_t broker_charge_time(void *self, const struct sti_request *request, uint64_t time_us);
 /* Describe a quota's refusal in `err`. Returns STI_E_THROTTLED. */
-int broker_quota_refused(const struct sti_request *request, const struct quota_refusal *refusal,
-                         struct sti_err *err);
+[[nodiscard]] int broker_quota_refused(const struct sti_request *request,
+                                       const struct quota_refusal *refusal, struct sti_err *err);
 /* The deadline of a request, or UINT64_MAX if it has none. */
 static inline uint64_t broker_deadline_us(const struct sti_request *request)
 {
@@ -169,7 +172,8 @@ static inline uint64_t broker_deadline_us(const struct sti_request *request)
 }
 /* Fail if the client has cancelled the request, or if its deadline has passed.
  * @return STI_OK, STI_E_CANCELLED, STI_E_TIMED_OUT */
-int broker_request_check_alive(const struct broker *broker, const struct sti_request *request);
+[[nodiscard]] int broker_request_check_alive(const struct broker *broker,
+                                             const struct sti_request *request);
 /* The same, for a caller that has read the monotonic time. */
 int broker_request_status_at(const struct sti_request *request, uint64_t now_us);
 /* Set *request->retry_after_ms, if the transport has provided it. */
@@ -182,11 +186,11 @@ void broker_audit_topic_change(struct broker *broker, const struct sti_topic_cha
 
 /* Check that a client is within its produce quota, and within its limit on a full disk.
  * @return STI_OK, STI_E_THROTTLED */
-int broker_write_quota_check(struct broker *broker, const struct sti_request *request,
-                             uint32_t *retry_after_ms, struct sti_err *err);
+[[nodiscard]] int broker_write_quota_check(struct broker *broker, const struct sti_request *request,
+                                           uint32_t *retry_after_ms, struct sti_err *err);
 /* The same, but the quota may be overdrawn by some seconds, because producers use it up. */
-int broker_overdraft_check(struct broker *broker, const struct sti_request *request,
-                           uint32_t *retry_after_ms, struct sti_err *err);
+[[nodiscard]] int broker_overdraft_check(struct broker *broker, const struct sti_request *request,
+                                         uint32_t *retry_after_ms, struct sti_err *err);
 /* Charge written bytes to the produce quota of the caller. */
 void broker_write_quota_charge(struct broker *broker, const struct sti_request *request,
                                size_t bytes);

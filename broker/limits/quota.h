@@ -122,7 +122,7 @@ void quota_fini(struct quota *q);
  * its new rate: if the rate doubles, the remaining wait halves.
  * @param conf  its rules are borrowed until the next quota_set or quota_fini returns
  * @return STI_OK, STI_E_CONFIG */
-int quota_set(struct quota *q, const struct quota_conf *conf, struct sti_err *err);
+[[nodiscard]] int quota_set(struct quota *q, const struct quota_conf *conf, struct sti_err *err);
 /* Replace the stored rules, after the first quota_set.
  * @param stored  given */
 void quota_store(struct quota *q, struct quota_stored *stored, size_t count);
@@ -132,7 +132,7 @@ void quota_each(struct quota *q,
                 void (*visit)(void *arg, const struct quota_stored *rule, bool is_configured),
                 void *arg);
 /* Check the rules without using them. @return STI_OK, STI_E_CONFIG */
-int quota_check(const struct quota_conf *conf, struct sti_err *err);
+[[nodiscard]] int quota_check(const struct quota_conf *conf, struct sti_err *err);
 
 /* Check the quotas of the request's client ID and principal, then charge `amount` to both. A
  * request with STI_REQUEST_DELAY gets a delay, also from quota_charge. It is refused only by a

@@ -26,10 +26,11 @@ struct broker_token_id broker_token_id_of(const void *bytes, size_t len);
 /* Write the beginning of the entry of a token, up to the end of ID. */
 void broker_revoked_key(const struct broker_token_id *id, char key[REVOKED_KEY_LEN + 1]);
 /* @return STI_OK; STI_E_UNAUTHENTICATED if the token is revoked */
-int broker_revoked_check(const struct broker *broker, const struct broker_token_id *id,
-                         struct sti_err *err);
+[[nodiscard]] int broker_revoked_check(const struct broker *broker,
+                                       const struct broker_token_id *id, struct sti_err *err);
 /* The same for credentials that the auth plugin has accepted. */
-int broker_revoked_check_local(const struct broker *broker, const struct sti_credentials *from,
-                               struct sti_err *err);
+[[nodiscard]] int broker_revoked_check_local(const struct broker *broker,
+                                             const struct sti_credentials *from,
+                                             struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_LIMITS_REVOKED_H */

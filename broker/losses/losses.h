@@ -20,7 +20,7 @@ bool broker_losses_stopped(struct broker *broker, uint32_t deadline_ms);
 void broker_losses_fini(struct broker *broker);
 
 /* Implements sti_broker.preview. */
-int broker_preview(void *self, struct sti_preview *call, struct sti_err *err);
+[[nodiscard]] int broker_preview(void *self, struct sti_preview *call, struct sti_err *err);
 /* Respond to either of the two peer calls. @thread the peer plugin's */
 void broker_losses_serve(struct broker *broker, struct sti_peer_incoming *incoming);
 

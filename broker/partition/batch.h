@@ -93,7 +93,7 @@ void broker_batch_refuse(struct broker_batch *batch, int32_t record, const char 
 void broker_gap_shorten(struct broker_batch *batch, int64_t from, int64_t last);
 /* Split borrowed slices into batches, and check their CRCs. The caller frees *out.
  * @return STI_OK, STI_E_CORRUPT_BATCH, STI_E_NO_MEMORY, or another error of sti_batch_check */
-int broker_replicated_set_parse(const struct sti_slice *from, uint32_t from_count,
-                                struct broker_replicated_set **out);
+[[nodiscard]] int broker_replicated_set_parse(const struct sti_slice *from, uint32_t from_count,
+                                              struct broker_replicated_set **out);
 
 #endif /* STREAMIT_BROKER_PARTITION_BATCH_H */

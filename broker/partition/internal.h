@@ -119,15 +119,16 @@ static inline bool broker_is_corrupt(const struct broker_partition *part)
 
 /* broker_role_check_serving without the check of the contact with the controller.
  * @locks part->mu held, or on the strand */
-int broker_role_check_leader(const struct broker_partition *part, int32_t known_epoch,
-                             struct sti_err *err);
+[[nodiscard]] int broker_role_check_leader(const struct broker_partition *part, int32_t known_epoch,
+                                           struct sti_err *err);
 /* Check that this node is a follower in the given leader epoch.
  * @return STI_OK, STI_E_STALE_EPOCH, STI_E_UNKNOWN_EPOCH
  * @locks part->mu held */
-int broker_role_check_follower(const struct broker_partition *part, int32_t epoch,
-                               struct sti_err *err);
+[[nodiscard]] int broker_role_check_follower(const struct broker_partition *part, int32_t epoch,
+                                             struct sti_err *err);
 /* Return STI_E_UNAVAILABLE, the error of a leader whose loss of records is not reported yet. */
-int broker_records_lost_error(const struct broker_partition *part, struct sti_err *err);
+[[nodiscard]] int broker_records_lost_error(const struct broker_partition *part,
+                                            struct sti_err *err);
 /* Post the append task if batches are queued and an append may start. @locks part->mu held */
 void broker_append_post(struct broker_partition *part);
 /* Empty a queue, and return its batches as a list. @locks part->mu held */
@@ -147,15 +148,16 @@ void broker_table_clear(struct broker *broker);
  * @param known_epoch  the leader epoch of the request, or -1
  * @return STI_OK, STI_E_NOT_LEADER, STI_E_STALE_EPOCH, STI_E_UNKNOWN_EPOCH, STI_E_UNAVAILABLE
  * @locks part->mu held */
-int broker_role_check_reading(const struct broker_partition *part, int32_t known_epoch,
-                              struct sti_err *err);
+[[nodiscard]] int broker_role_check_reading(const struct broker_partition *part,
+                                            int32_t known_epoch, struct sti_err *err);
 /* Check that no other node can have taken over. A leader that was replaced without knowing it would
  * report an old log end, and accept records that are truncated later.
  * @return STI_OK, STI_E_UNAVAILABLE  @locks part->mu held */
-int broker_role_check_not_replaced(const struct broker_partition *part, struct sti_err *err);
+[[nodiscard]] int broker_role_check_not_replaced(const struct broker_partition *part,
+                                                 struct sti_err *err);
 /* Both checks: this node may serve all requests as the leader. @locks part->mu held */
-int broker_role_check_serving(const struct broker_partition *part, int32_t known_epoch,
-                              struct sti_err *err);
+[[nodiscard]] int broker_role_check_serving(const struct broker_partition *part,
+                                            int32_t known_epoch, struct sti_err *err);
 
 /* ---- timestamp.c ----------------------------------------------------------------------------- */
 
@@ -171,11 +173,11 @@ enum { BROKER_UNWRITTEN = BROKER_MUST_DELAY + 1 };
 /* Apply the refusal and the condition of a batch that has its offsets, and is no duplicate.
  * @return STI_OK, STI_E_INVALID_ARGUMENT (broker_batch_refuse), BROKER_UNWRITTEN
  * @thread strand */
-int broker_conditions_check(struct broker_partition *part, struct broker_batch *batch,
-                            struct sti_err *err);
+[[nodiscard]] int broker_conditions_check(struct broker_partition *part, struct broker_batch *batch,
+                                          struct sti_err *err);
 /* Write the result of a batch with `conflicts`.
  * @return STI_E_PRECONDITION, STI_E_INVALID_ARGUMENT */
-int broker_conflict_error(const struct broker_batch *batch, struct sti_err *err);
+[[nodiscard]] int broker_conflict_error(const struct broker_batch *batch, struct sti_err *err);
 
 /* ---- follower_read_buffer.c ------------------------------------------------------------------ */
 
@@ -224,6 +226,6 @@ int broker_isr_change(void *ctx, struct sti_isr_change *op);
 extern const struct broker_proposal_kind broker_isr_proposals, broker_synced_proposals;
 /* Open replication for a partition. @return STI_OK, or an error of the plugin
  * @thread strand */
-int broker_replication_open(struct broker_partition *part, struct sti_err *err);
+[[nodiscard]] int broker_replication_open(struct broker_partition *part, struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_PARTITION_INTERNAL_H */

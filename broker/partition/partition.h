@@ -400,12 +400,14 @@ static inline void *broker_partition_extension(struct broker_partition *part, si
 /* Find a partition and take a reference. If topic_id is all zero, only the name must match.
  * @return STI_OK, STI_E_UNKNOWN_TOPIC, STI_E_UNKNOWN_PARTITION, STI_E_NOT_LEADER (this node has no
  * replica; see broker_not_leader_error) */
-int broker_lookup(struct broker *broker, const char *name, const uint8_t topic_id[16],
-                  int32_t partition, struct broker_partition **out, struct sti_err *err);
+[[nodiscard]] int broker_lookup(struct broker *broker, const char *name, const uint8_t topic_id[16],
+                                int32_t partition, struct broker_partition **out,
+                                struct sti_err *err);
 /* Find the leader of a partition that has no replica on this node. *leader and *epoch are -1 if
  * they are unknown. @return STI_E_NOT_LEADER */
-int broker_not_leader_error(struct broker *broker, const char *topic, int32_t partition,
-                            int32_t *leader, int32_t *epoch, struct sti_err *err);
+[[nodiscard]] int broker_not_leader_error(struct broker *broker, const char *topic,
+                                          int32_t partition, int32_t *leader, int32_t *epoch,
+                                          struct sti_err *err);
 /* Return a topic with a reference, or NULL if it does not exist. */
 struct broker_topic *broker_topic_get(struct broker *broker, const char *name);
 /* Drop a reference; the last one frees the topic. `topic` may be NULL. */
@@ -519,11 +521,13 @@ static inline int64_t broker_log_start(const struct broker_partition *part)
 struct broker_partition_snapshot broker_partition_snapshot(struct broker_partition *part);
 /* broker_role_check_serving for a caller that does not hold part->mu.
  * @param out  receives a snapshot from the same critical section; may be NULL */
-int broker_partition_check_serving(struct broker_partition *part, int32_t known_epoch,
-                                   struct broker_partition_snapshot *out, struct sti_err *err);
+[[nodiscard]] int broker_partition_check_serving(struct broker_partition *part, int32_t known_epoch,
+                                                 struct broker_partition_snapshot *out,
+                                                 struct sti_err *err);
 /* The same for broker_role_check_reading. `out` is required. */
-int broker_partition_check_reading(struct broker_partition *part, int32_t known_epoch,
-                                   struct broker_partition_snapshot *out, struct sti_err *err);
+[[nodiscard]] int broker_partition_check_reading(struct broker_partition *part, int32_t known_epoch,
+                                                 struct broker_partition_snapshot *out,
+                                                 struct sti_err *err);
 /* Return the settings that the strand has applied. @locks takes part->mu */
 struct topic_config broker_partition_config(struct broker_partition *part);
 /* Return the activity, and begin its next period. @locks takes part->mu */
@@ -534,9 +538,9 @@ struct broker_activity broker_partition_activity(struct broker_partition *part);
 /* Request records or their checksum from the leader that a snapshot names. The reference to the log
  * keeps replication open.
  * @return STI_E_UNAVAILABLE, or as `fetch_part` of the replication plugin */
-int broker_fetch_from_leader(struct broker_log *log,
-                             const struct broker_partition_snapshot *snapshot,
-                             struct sti_replica_part *op);
+[[nodiscard]] int broker_fetch_from_leader(struct broker_log *log,
+                                           const struct broker_partition_snapshot *snapshot,
+                                           struct sti_replica_part *op);
 /* broker_replicated_set_parse for the batches that the leader has read from `offset` on. If they
  * are corrupted, the leader is asked to check its log. It does not block. @locks none */
 int broker_parse_from_leader(struct broker_partition *part, int64_t offset,
@@ -550,7 +554,8 @@ void broker_log_start_refresh(struct broker_partition *part, struct broker_log *
 
 /* Check the timestamps of a batch against the topic's limits, and warn about implausible ones.
  * `oldest` is that of its records; INT64_MAX: unknown. @return STI_OK, STI_E_INVALID_TIMESTAMP */
-int broker_timestamp_check(struct broker_batch *batch, int64_t oldest, struct sti_err *err);
+[[nodiscard]] int broker_timestamp_check(struct broker_batch *batch, int64_t oldest,
+                                         struct sti_err *err);
 /* The size of the largest batch that replication can send to other nodes, or UINT64_MAX. */
 static inline uint64_t broker_replicable_bytes_max(const struct broker *broker)
 {
@@ -566,8 +571,8 @@ static inline uint64_t broker_replicable_bytes_max(const struct broker *broker)
  * @return STI_OK, STI_E_NOT_ENOUGH_REPLICAS, an error of broker_role_check_serving or (for
  * replicated batches) broker_role_check_follower, broker_partition_closed_error, or the offline
  * reason */
-int broker_log_append(struct broker_partition *part, struct broker_batch *batches,
-                      enum broker_append_mode mode, struct sti_err *err);
+[[nodiscard]] int broker_log_append(struct broker_partition *part, struct broker_batch *batches,
+                                    enum broker_append_mode mode, struct sti_err *err);
 /* Remove a batch whose request has timed out. A batch that storage is writing cannot be removed; it
  * completes after the write, without waiting for acknowledgements.
  * @return true if the batch was removed; false if `done` has run or will run */
@@ -597,8 +602,8 @@ static inline bool broker_has_transactions(const struct broker *broker)
 /* ---- the plugins ----------------------------------------------------------------------------- */
 
 /* Look up a storage instance. @return STI_OK, or an error of the host's `bind` */
-static inline int broker_storage_bind(const struct broker *broker, const char *name,
-                                      struct sti_binding *out, struct sti_err *err)
+[[nodiscard]] static inline int broker_storage_bind(const struct broker *broker, const char *name,
+                                                    struct sti_binding *out, struct sti_err *err)
 {
     const struct sti_host *host = broker->host;
     return host->bind(host->ctx, STI_STORAGE_ID, name, STI_STORAGE_MAJOR, 0, out, err);

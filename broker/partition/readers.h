@@ -103,9 +103,9 @@ bool broker_follower_has_consumers(const struct broker_partition *part, uint64_t
  * If reader->opening is set afterwards, the result and the offsets mean nothing.
  * @return STI_OK, an error of broker_role_check_serving or broker_partition_closed_error, or the
  *         offline reason */
-int broker_readable_range(struct broker_partition *part, struct broker_reader *reader,
-                          struct sti_fetch_row *data, struct broker_range *range,
-                          struct sti_err *err);
+[[nodiscard]] int broker_readable_range(struct broker_partition *part, struct broker_reader *reader,
+                                        struct sti_fetch_row *data, struct broker_range *range,
+                                        struct sti_err *err);
 /* Return the time (monotonic) at which the caller must check again whether this replica serves a
  * consumer: 0 if it does not serve now, and BROKER_NEVER on a leader that does.
  * @param in_rack  see struct broker_range */

@@ -261,9 +261,9 @@ void queue_timer_set(struct queue_group *group, struct queue_timer *timer, uint6
 bool queue_timer_stop(struct queue_group *group, struct queue_timer *timer);
 uint64_t queue_hash(const struct queue_group *group, const uint8_t topic_id[16], int32_t partition);
 /* Set STI_E_NO_MEMORY, and return it. */
-int queue_no_memory(struct sti_err *err);
+[[nodiscard]] int queue_no_memory(struct sti_err *err);
 /* Charge bytes to a client. @return STI_OK, STI_E_RESOURCE_EXHAUSTED */
-int queue_charge(struct pool_account *account, size_t bytes, struct sti_err *err);
+[[nodiscard]] int queue_charge(struct pool_account *account, size_t bytes, struct sti_err *err);
 /* Allocate and charge zeroed memory. Any thread.
  * @return NULL with STI_E_RESOURCE_EXHAUSTED or STI_E_NO_MEMORY in `err` */
 void *queue_alloc(struct pool_account *account, size_t bytes, struct sti_err *err);
@@ -312,8 +312,8 @@ void queue_enter(struct queue_group *group);
  * all of it. The smallest array is never refused, and a larger one leaves room for members and
  * sessions.
  * @return as queue_charge, STI_E_NO_MEMORY */
-int queue_reserve(struct queue_partition *queue, struct pool_account *account, uint64_t added_count,
-                  struct sti_err *err);
+[[nodiscard]] int queue_reserve(struct queue_partition *queue, struct pool_account *account,
+                                uint64_t added_count, struct sti_err *err);
 /* Free the records of an active queue. */
 void queue_forget_records(struct queue_partition *queue);
 void queue_set_payer(struct queue_active_state *active_state, struct queue_client *client);
@@ -324,7 +324,7 @@ void queue_changed(struct queue_partition *queue);
 void queue_unload(struct queue_partition *queue, const struct queue_view *view);
 /* Bring an active queue up to date with its partition and the clock, and describe it.
  * @return STI_OK, or an error for the result of a fetch */
-int queue_refresh(struct queue_partition *queue, struct queue_view *view);
+[[nodiscard]] int queue_refresh(struct queue_partition *queue, struct queue_view *view);
 /* Cut a state in QUEUE_LOADED where the log differs from it, and make it ready.
  * @return false if the leader epochs of the log must be loaded first */
 bool queue_compare_with_log(struct queue_partition *queue);

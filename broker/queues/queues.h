@@ -42,9 +42,9 @@ void broker_queues_on_change(struct broker_reader *reader);
 
 /* ---- struct sti_broker documents these calls and their errors -------------------------------- */
 
-int broker_queue_open(void *self, const struct sti_request *request, const char *name,
-                      struct sti_queue_session **out, struct sti_err *err);
-int broker_queue_call(void *self, struct sti_queue_call *call, struct sti_err *err);
+[[nodiscard]] int broker_queue_open(void *self, const struct sti_request *request, const char *name,
+                                    struct sti_queue_session **out, struct sti_err *err);
+[[nodiscard]] int broker_queue_call(void *self, struct sti_queue_call *call, struct sti_err *err);
 void broker_queue_cancel(void *self, struct sti_queue_call *call);
 void broker_queue_return(void *self, struct sti_queue_session *session, uint32_t index);
 void broker_queue_close(void *self, struct sti_queue_session *session);

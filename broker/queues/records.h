@@ -117,9 +117,10 @@ uint64_t queue_records_skip(struct queue_records *records, int64_t first, int64_
 /* Apply all acknowledgements of a partition, or none. Sets data->err after an error.
  * @param applied  for each enum sti_queue_ack_type, it is raised by the number of changed records
  * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_PRECONDITION */
-int queue_records_acknowledge(struct queue_records *records, struct sti_queue_row *data,
-                              uint32_t holder, const struct group_config *config, uint64_t now_us,
-                              uint32_t applied[STI_QUEUE_RENEW + 1]);
+[[nodiscard]] int queue_records_acknowledge(struct queue_records *records,
+                                            struct sti_queue_row *data, uint32_t holder,
+                                            const struct group_config *config, uint64_t now_us,
+                                            uint32_t applied[STI_QUEUE_RENEW + 1]);
 /* End the locks and the backoffs that are due. @return the number of these locks */
 uint32_t queue_records_expire(struct queue_records *records, const struct group_config *config,
                               uint64_t now_us);

@@ -92,15 +92,15 @@ static inline bool fetch_claim(struct broker_fetch *f)
 
 /* Check that no partition is listed twice.
  * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_NO_MEMORY */
-int broker_fetch_check_unique(const struct broker_fetch *f, struct sti_err *err);
+[[nodiscard]] int broker_fetch_check_unique(const struct broker_fetch *f, struct sti_err *err);
 /* Fail every partition with STI_E_THROTTLED, and respond. */
 void broker_fetch_throttle(struct broker *broker, struct sti_fetch *call,
                            const struct sti_err *reason, uint32_t retry_after_ms);
 /* Check the request against the quotas and limits, and reserve its partitions in the fetch budget.
  * The caller reports STI_E_THROTTLED in the partitions, and returns other errors. */
-int broker_fetch_enter(struct broker *broker, const struct sti_fetch *call, uint64_t now_us,
-                       struct broker_reservation *reservation, uint32_t *retry_after_ms,
-                       struct sti_err *err);
+[[nodiscard]] int broker_fetch_enter(struct broker *broker, const struct sti_fetch *call,
+                                     uint64_t now_us, struct broker_reservation *reservation,
+                                     uint32_t *retry_after_ms, struct sti_err *err);
 
 /* ---- fetch_racks.c */
 
@@ -150,22 +150,23 @@ uint64_t broker_fetch_copy_room(const struct broker_fetch *f, uint64_t wanted);
  * no batch is left and `keeps_last` is set, the last one stays, with codec 0.
  * @param err  set only with STI_E_THROTTLED
  * @return STI_OK; STI_E_THROTTLED, STI_E_NO_MEMORY, STI_E_DATA_LOSS: the slices were released */
-int broker_fetch_drop_empty(struct broker_fetch_partition *partition, bool keeps_last,
-                            struct sti_err *err);
+[[nodiscard]] int broker_fetch_drop_empty(struct broker_fetch_partition *partition, bool keeps_last,
+                                          struct sti_err *err);
 
 /* Charge the slices of a completed read that storage may have copied, or the part of the remote
  * cache that they hold, until they are released.
  * @param err  set only with STI_E_THROTTLED
  * @return STI_OK; STI_E_THROTTLED, STI_E_NO_MEMORY: the slices were released */
-int broker_fetch_charge_stored(struct broker_fetch_partition *partition, struct sti_err *err);
+[[nodiscard]] int broker_fetch_charge_stored(struct broker_fetch_partition *partition,
+                                             struct sti_err *err);
 
 /* Set data->aborted for a completed read that has batches.
  * @param log  NULL if this thread must not read headers
  * @param err    set only with STI_E_THROTTLED
  * @return as broker_aborted_find, STI_E_THROTTLED or STI_E_UNSUPPORTED; after an error the slices
  * were released. STI_E_WOULD_BLOCK also means that the log has changed, and must be read again */
-int broker_fetch_list_aborted(struct broker_fetch_partition *partition, struct broker_log *log,
-                              struct sti_err *err);
+[[nodiscard]] int broker_fetch_list_aborted(struct broker_fetch_partition *partition,
+                                            struct broker_log *log, struct sti_err *err);
 
 /* Read the remaining partitions in the fair queue for reads, whose tasks may wait for the disk. */
 void broker_fetch_post_read(struct broker_fetch *f);

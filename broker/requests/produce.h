@@ -51,8 +51,8 @@ static inline struct fair_queue *broker_produce_fair_queue(const struct broker_p
 /* Check a batch whose partition is set. This fills in its header, its condition and its refusal.
  * @param queued  the request runs in a fair queue
  * @return STI_OK (append it); one of the reasons above; the error of the partition */
-int broker_produce_check_batch(struct broker_produce *p, struct broker_batch *batch, bool queued,
-                               struct sti_err *err);
+[[nodiscard]] int broker_produce_check_batch(struct broker_produce *p, struct broker_batch *batch,
+                                             bool queued, struct sti_err *err);
 /* Queue a request if it has a compressed batch or very many partitions, or if its connection has a
  * queued request. It starts after the connection's earlier requests.
  * @return true if it was queued; the caller must then not use it any more */

@@ -60,23 +60,27 @@ struct sti_task *broker_fetch_on_change(struct broker_reader *reader,
 
 /* ---- the broker interface: struct sti_broker documents these calls and their errors ---------- */
 
-int broker_produce(void *self, struct sti_produce *call, struct sti_err *err);
-int broker_fetch(void *self, struct sti_fetch *call, struct sti_err *err);
+[[nodiscard]] int broker_produce(void *self, struct sti_produce *call, struct sti_err *err);
+[[nodiscard]] int broker_fetch(void *self, struct sti_fetch *call, struct sti_err *err);
 void broker_fetch_cancel(void *self, struct sti_fetch *call);
 struct sti_watch *broker_watch_open(void *self); /* never NULL */
 int broker_watch_update(void *self, struct sti_watch *watch, struct sti_fetch_row *in);
 void broker_watch_remove(void *self, struct sti_watch *watch, struct sti_fetch_row *in);
 void broker_watch_close(void *self, struct sti_watch *watch);
-int broker_list_offsets(void *self, struct sti_list_offsets *call, struct sti_err *err);
+[[nodiscard]] int broker_list_offsets(void *self, struct sti_list_offsets *call,
+                                      struct sti_err *err);
 /* broker_list_offsets for the end and the start of a log. That reads no file, so it takes no thread
  * of the executor, and `done` may run inside the call. */
-int broker_find_end(struct broker *broker, struct sti_list_offsets *call, struct sti_err *err);
+[[nodiscard]] int broker_find_end(struct broker *broker, struct sti_list_offsets *call,
+                                  struct sti_err *err);
 /* broker_list_offsets as a part of another request, which is already authorized and counted. */
-int broker_search_offsets(struct broker *broker, struct sti_list_offsets *call,
-                          struct sti_err *err);
-int broker_delete_records(void *self, struct sti_list_offsets *call, struct sti_err *err);
-int broker_upload_records(void *self, struct sti_list_offsets *call, struct sti_err *err);
-int broker_metadata(void *self, struct sti_topology *call, struct sti_err *err);
-int broker_await_topic(void *self, struct sti_await *call, struct sti_err *err);
+[[nodiscard]] int broker_search_offsets(struct broker *broker, struct sti_list_offsets *call,
+                                        struct sti_err *err);
+[[nodiscard]] int broker_delete_records(void *self, struct sti_list_offsets *call,
+                                        struct sti_err *err);
+[[nodiscard]] int broker_upload_records(void *self, struct sti_list_offsets *call,
+                                        struct sti_err *err);
+[[nodiscard]] int broker_metadata(void *self, struct sti_topology *call, struct sti_err *err);
+[[nodiscard]] int broker_await_topic(void *self, struct sti_await *call, struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_REQUESTS_REQUESTS_H */

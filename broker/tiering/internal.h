@@ -208,11 +208,12 @@ void tier_alarm(struct broker_tiering *tiering, enum tier_alarm alarm, const cha
 bool tier_alarms_expire(struct broker_tiering *tiering, uint64_t now_us);
 /* Probe the store if it is not known to work. With `needed`, a first use writes its marker.
  * @return STI_OK if jobs may start; STI_E_WOULD_BLOCK; or the error of the last probe */
-int tier_store_check(struct broker_tiering *tiering, bool needed, struct sti_err *err);
+[[nodiscard]] int tier_store_check(struct broker_tiering *tiering, bool needed,
+                                   struct sti_err *err);
 /* End the pause between two probes, because a client waits. */
 void tier_store_probe_now(struct broker_tiering *tiering);
 /* Return the error of the last probe, or STI_OK. */
-int tier_store_failure(struct broker_tiering *tiering, struct sti_err *err);
+[[nodiscard]] int tier_store_failure(struct broker_tiering *tiering, struct sti_err *err);
 /* Cancel all requests, and refuse new ones. */
 void tier_store_stop(struct broker_tiering *tiering);
 /* Run the periodic task of tiering.c soon. Any thread, with any lock. */
@@ -435,7 +436,7 @@ void tier_upload(struct tier_publish *publish, int64_t limit, tier_step *done);
 /* Advance the new remote log over the batches that end at or below `offset`, without an upload.
  * Blocks.
  * @return STI_OK, or an error of storage's `headers` */
-int tier_skip(struct tier_publish *publish, int64_t offset, struct sti_err *err);
+[[nodiscard]] int tier_skip(struct tier_publish *publish, int64_t offset, struct sti_err *err);
 /* True if the local segment that has `offset` is closed, and ends at or below `limit`. */
 bool tier_segment_is_closed(struct broker_partition *part, int64_t offset, int64_t limit);
 /* True if retention drops the first object of a remote log. */

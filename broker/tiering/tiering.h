@@ -28,11 +28,11 @@ void broker_tiering_init(struct broker *broker, const void *options);
 void broker_tiering_fini(struct broker *broker);
 /* Bind an objects instance, at the start and after a reload.
  * @param name  NULL: the only one, if there is one @return STI_OK, or an error of sti_host.bind */
-int broker_tiering_bind(struct broker *broker, const char *name, struct sti_err *err);
+[[nodiscard]] int broker_tiering_bind(struct broker *broker, const char *name, struct sti_err *err);
 /* Check that the node could change to the instance `next`, or with NULL to none.
  * @return STI_OK, STI_E_CONFIG (topics use the present one) */
-int broker_tiering_check(struct broker *broker, const struct sti_binding *next,
-                         struct sti_err *err);
+[[nodiscard]] int broker_tiering_check(struct broker *broker, const struct sti_binding *next,
+                                       struct sti_err *err);
 /* True if an objects instance has calls, or may get some. Any thread. */
 bool broker_tiering_uses(struct broker *broker, const struct sti_binding *objects);
 /* Begin the work in the background. */
@@ -52,18 +52,19 @@ void broker_tiering_on_removals(struct broker *broker);
  * @return STI_OK; STI_E_WOULD_BLOCK (read again after broker_remote_loaded);
  * STI_E_OFFSET_OUT_OF_RANGE (below the log start); STI_E_DATA_LOSS (`err` has the range);
  * STI_E_UNAVAILABLE; STI_E_NO_MEMORY */
-int broker_remote_read(struct broker_partition *part, struct sti_storage_read *op,
-                       struct broker_remote_read *more, struct sti_err *err);
+[[nodiscard]] int broker_remote_read(struct broker_partition *part, struct sti_storage_read *op,
+                                     struct broker_remote_read *more, struct sti_err *err);
 /* Advance *offset over the remote blocks whose records are all older than `timestamp_ms`. It
  * stops once it has reached the local start. After STI_E_WOULD_BLOCK, continue with the new
  * *offset.
  * @return as broker_remote_read */
-int broker_remote_find_time(struct broker_partition *part, uint64_t client, int64_t timestamp_ms,
-                            int64_t *offset, struct sti_err *err);
+[[nodiscard]] int broker_remote_find_time(struct broker_partition *part, uint64_t client,
+                                          int64_t timestamp_ms, int64_t *offset,
+                                          struct sti_err *err);
 /* The largest timestamp of the remote log, or -1. */
 int64_t broker_remote_max_timestamp(struct broker_partition *part);
 
 /* The function `remote` of struct sti_broker, which documents it. */
-int broker_remote_call(void *self, struct sti_remote_call *call, struct sti_err *err);
+[[nodiscard]] int broker_remote_call(void *self, struct sti_remote_call *call, struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_TIERING_TIERING_H */

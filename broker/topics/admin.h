@@ -52,16 +52,18 @@ struct broker_settings {
 /* Check that each setting of a call is known, valid and given only once. With `alter`, a NULL value
  * resets a setting to its default.
  * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_UNSUPPORTED */
-int broker_topic_settings_check(const struct sti_topic_change *call, bool alter,
-                                struct sti_err *err);
+[[nodiscard]] int broker_topic_settings_check(const struct sti_topic_change *call, bool alter,
+                                              struct sti_err *err);
 /* Make all checks of a call's settings that concern one setting at a time, and convert them.
  * @param caller  the result of broker_owner_of
  * @param out     returned (free), also after an error; it borrows strings from the call and the
  *                image
  * @return as broker_topic_settings_check; STI_E_PERMISSION_DENIED, STI_E_NO_MEMORY */
-int broker_topic_settings_prepare(struct broker *broker, const struct catalog_image *image,
-                                  struct sti_topic_change *call, bool alter, const char *caller,
-                                  struct broker_settings **out, struct sti_err *err);
+[[nodiscard]] int broker_topic_settings_prepare(struct broker *broker,
+                                                const struct catalog_image *image,
+                                                struct sti_topic_change *call, bool alter,
+                                                const char *caller, struct broker_settings **out,
+                                                struct sti_err *err);
 /* The node's defaults as they apply to a topic or draft: on storage that cannot sync, the default
  * flush.policy is onroll. */
 struct topic_config_defaults broker_topic_defaults(const struct broker *broker,
@@ -83,31 +85,37 @@ void broker_topic_create_for(struct broker *broker, struct sti_topic_change *cal
 /* Check that the topic's storage instance exists on this node, and supports its flush and cleanup
  * policies. This may be called before the broker has started.
  * @return STI_OK, STI_E_NOT_FOUND, STI_E_UNSUPPORTED */
-int broker_topic_storage_check(const struct sti_host *host, const struct topic_config *values,
-                               struct sti_err *err);
+[[nodiscard]] int broker_topic_storage_check(const struct sti_host *host,
+                                             const struct topic_config *values,
+                                             struct sti_err *err);
 /* The same for all nodes that have reported an instance of that name, whose engines may differ.
  * @param before  the present values, or NULL. What they already lack is no reason for a refusal */
-int broker_topic_engines_check(struct broker *broker, const struct topic_config *values,
-                               const struct topic_config *before, struct sti_err *err);
+[[nodiscard]] int broker_topic_engines_check(struct broker *broker,
+                                             const struct topic_config *values,
+                                             const struct topic_config *before,
+                                             struct sti_err *err);
 /* Check that this node has an object store if the topic is tiered. This too may be called before
  * the broker has started. @return STI_OK, STI_E_UNSUPPORTED */
-int broker_topic_objects_check(const struct sti_host *host, const struct topic_config *values,
-                               struct sti_err *err);
+[[nodiscard]] int broker_topic_objects_check(const struct sti_host *host,
+                                             const struct topic_config *values,
+                                             struct sti_err *err);
 /* Check the replica lists of a call that adds `added_count` partitions, if it has any.
  * @param replication  of the topic
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
-int broker_topic_replicas_check(const struct broker *broker, const struct catalog_image *image,
-                                struct sti_topic_change *call, int32_t added_count,
-                                int32_t replication, struct sti_err *err);
+[[nodiscard]] int broker_topic_replicas_check(const struct broker *broker,
+                                              const struct catalog_image *image,
+                                              struct sti_topic_change *call, int32_t added_count,
+                                              int32_t replication, struct sti_err *err);
 /* Check the limits on topics and partitions before a proposal. Reserved changes count too. An
  * internal topic has no limits.
  * @param owner  of the topic
  * @param more   the number of new partitions
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED
  * @locks admin_mu held */
-int broker_topic_limits_check(struct broker *broker, const struct sti_topic_change *call,
-                              const char *owner, int32_t added_count, bool new_topic,
-                              struct sti_err *err);
+[[nodiscard]] int broker_topic_limits_check(struct broker *broker,
+                                            const struct sti_topic_change *call, const char *owner,
+                                            int32_t added_count, bool new_topic,
+                                            struct sti_err *err);
 /* The limits that the command of a call carries, so that they are checked again when it is applied.
  * @param shares  the topic has an owner, or the caller may not alter the cluster */
 struct catalog_limits broker_topic_limits(const struct broker *broker,
@@ -124,12 +132,13 @@ void broker_owner_recount(void *ctx, const struct catalog_topic *before,
 /* Check that an owner has room for more topics and partitions.
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY
  * @locks admin_mu held */
-int broker_owner_limits_check(struct broker *broker, const char *owner, int32_t topics,
-                              int32_t partitions, struct sti_err *err);
+[[nodiscard]] int broker_owner_limits_check(struct broker *broker, const char *owner,
+                                            int32_t topics, int32_t partitions,
+                                            struct sti_err *err);
 /* Count new or deleted partitions, but at least one, for controller_mutation_rate.
  * @return STI_OK, STI_E_THROTTLED (call->retry_after_ms is set) */
-int broker_mutations_take(struct broker *broker, struct sti_topic_change *call, int32_t partitions,
-                          struct sti_err *err);
+[[nodiscard]] int broker_mutations_take(struct broker *broker, struct sti_topic_change *call,
+                                        int32_t partitions, struct sti_err *err);
 
 /* The client that pays for a change, and the number of partitions that it pays for. */
 struct broker_quota_charge {
@@ -141,9 +150,9 @@ struct broker_quota_charge {
 uint64_t broker_quota_charge_cost(struct broker_quota_charge quota_charge);
 /* Check that a caller may use settings in their stored form.
  * @return STI_OK, STI_E_PERMISSION_DENIED */
-int broker_owner_settings_check(const struct broker *broker, const char *owner,
-                                const struct catalog_setting *settings, uint32_t count,
-                                struct sti_err *err);
+[[nodiscard]] int broker_owner_settings_check(const struct broker *broker, const char *owner,
+                                              const struct catalog_setting *settings,
+                                              uint32_t count, struct sti_err *err);
 
 /* ---- admin.c -------------------------------------------------------------------------------- */
 
@@ -181,17 +190,19 @@ void broker_topic_call_respond(struct sti_topic_change *call, int status,
 /* Check deadline, quota, topic name and authorization, then call `run`. An error of these steps
  * becomes the response of the call.
  * @return STI_OK; STI_E_UNAVAILABLE if the node is not serving: call->done does not run */
-int broker_topic_call_run(struct broker *broker, struct sti_topic_change *call,
-                          const struct broker_topic_call_kind *kind, struct sti_err *err);
+[[nodiscard]] int broker_topic_call_run(struct broker *broker, struct sti_topic_change *call,
+                                        const struct broker_topic_call_kind *kind,
+                                        struct sti_err *err);
 /* Propose the command of a call with its quota charge, in the turn of the caller. After STI_OK, the
  * call completes when the change is complete.
  * @param command  given; NULL means that the caller ran out of memory while encoding it
  * @param growth   its replicas are given
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY, or an error of the metadata plugin */
-int broker_change_propose(struct broker *broker, struct sti_topic_change *call,
-                          const uint8_t id[16], uint8_t *command, size_t len,
-                          struct broker_quota_charge quota_charge, enum broker_change_kind kind,
-                          struct broker_growth growth, struct sti_err *err);
+[[nodiscard]] int broker_change_propose(struct broker *broker, struct sti_topic_change *call,
+                                        const uint8_t id[16], uint8_t *command, size_t len,
+                                        struct broker_quota_charge quota_charge,
+                                        enum broker_change_kind kind, struct broker_growth growth,
+                                        struct sti_err *err);
 /* Choose the nodes for new partitions, unless the call has replica lists. At least `min_insync` of
  * the chosen nodes of each partition are up.
  * @param storage  the storage instance of a new topic; NULL if the topic exists

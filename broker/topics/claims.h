@@ -34,14 +34,16 @@ uint8_t *broker_release_command(const struct catalog_topic *topic, size_t *len);
 /* Fail if a topic belongs to the node or to a plugin.
  * @param what  is lost: "it" or "its records"
  * @return STI_OK, STI_E_INVALID_ARGUMENT (the node), STI_E_PRECONDITION (a plugin) */
-int broker_claim_check_deletion(struct broker *broker, const char *name, const char *what,
-                                struct sti_err *err);
+[[nodiscard]] int broker_claim_check_deletion(struct broker *broker, const char *name,
+                                              const char *what, struct sti_err *err);
 /* Fail if an alteration takes something away on which the plugin of a topic depends.
  * @param draft  the topic with its new settings
  * @return STI_OK, STI_E_INVALID_ARGUMENT; call->refused is set */
-int broker_claim_check_alteration(struct broker *broker, struct sti_topic_change *call,
-                                  const struct catalog_topic *topic,
-                                  const struct catalog_topic *draft, struct sti_err *err);
+[[nodiscard]] int broker_claim_check_alteration(struct broker *broker,
+                                                struct sti_topic_change *call,
+                                                const struct catalog_topic *topic,
+                                                const struct catalog_topic *draft,
+                                                struct sti_err *err);
 
 /* Encode the command that gives a topic one replica on each broker that is up, up to three.
  * @return the caller frees it; NULL if the topic has them, or its replicas are being moved */

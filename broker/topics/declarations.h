@@ -49,8 +49,8 @@ void broker_declarations_raises(struct broker *broker, const struct catalog_topi
                                 struct declared_raises *out);
 /* Refuse a change after which a topic would keep less than its declaration.
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
-int broker_declarations_check_change(struct broker *broker, const char *name,
-                                     struct topic_config before, struct topic_config after,
-                                     struct sti_err *err);
+[[nodiscard]] int broker_declarations_check_change(struct broker *broker, const char *name,
+                                                   struct topic_config before,
+                                                   struct topic_config after, struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_TOPICS_DECLARATIONS_H */

@@ -139,7 +139,7 @@ void broker_topic_settled(struct broker_topic *topic, struct broker_partition *p
 void broker_topics_schedule_recheck(struct broker *broker);
 /* Read the note that says which commands this node has carried out on its files.
  * @return STI_OK, STI_E_DATA_LOSS, STI_E_IO, STI_E_NO_MEMORY */
-int broker_applied_index_load(struct broker *broker, struct sti_err *err);
+[[nodiscard]] int broker_applied_index_load(struct broker *broker, struct sti_err *err);
 /* Start opening the local partitions of all topics, and finish interrupted deletions. From now on,
  * committed commands take effect at once. */
 void broker_topics_open_all(struct broker *broker);
@@ -161,7 +161,7 @@ bool broker_topic_is_copy(const struct catalog_topic *topic);
 struct catalog_limits broker_topics_capacity(const struct sti_host *host,
                                              const struct broker_topics_conf *conf);
 /* Check the length and the characters of a topic name. @return STI_OK, STI_E_INVALID_ARGUMENT */
-int broker_topic_name_check(const char *name, struct sti_err *err);
+[[nodiscard]] int broker_topic_name_check(const char *name, struct sti_err *err);
 /* The replicas of a topic if neither the client nor broker.default_replication gives a number. */
 int32_t broker_topic_default_replication(const struct broker *broker,
                                          const struct catalog_image *image);
@@ -169,7 +169,7 @@ int32_t broker_topic_default_replication(const struct broker *broker,
 int32_t broker_topic_replication(const struct broker *broker, const struct catalog_image *image);
 /* Fail if the name belongs to an internal topic, which clients may not change.
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
-int broker_topic_check_not_reserved(const char *name, struct sti_err *err);
+[[nodiscard]] int broker_topic_check_not_reserved(const char *name, struct sti_err *err);
 
 /* Write the owner of a request, or "" if its client may alter the cluster. */
 void broker_owner_of(struct broker *broker, const struct sti_request *request,
@@ -197,11 +197,12 @@ void broker_topic_restore(struct broker *broker, struct broker_restoration *rest
 
 /* Check the topics that the configuration declares, without the metadata (declared.c).
  * @return STI_OK, STI_E_CONFIG (the message begins with the location) */
-int broker_declared_check(const struct sti_host *host, const struct topic_config_defaults *defaults,
-                          const struct broker_topics_conf *conf, struct sti_err *err);
+[[nodiscard]] int broker_declared_check(const struct sti_host *host,
+                                        const struct topic_config_defaults *defaults,
+                                        const struct broker_topics_conf *conf, struct sti_err *err);
 /* Create the missing declared topics on a standalone node, and wait for them.
  * @return STI_OK, STI_E_CONFIG */
-int broker_declared_start(struct broker *broker, struct sti_err *err);
+[[nodiscard]] int broker_declared_start(struct broker *broker, struct sti_err *err);
 /* Apply the declarations in the background, once the node serves. Temporary failures are retried,
  * and others are logged. */
 void broker_declared_start_background(struct broker *broker);
@@ -217,12 +218,12 @@ uint64_t broker_declared_run(void *ctx);
  * @param err  in: the error for the unknown topic; it may be replaced
  * @return STI_E_UNAVAILABLE (the topic is being created; retry), STI_E_UNKNOWN_TOPIC (it will not
  * be created), STI_E_PERMISSION_DENIED, or another error that has made the creation fail */
-int broker_auto_create(struct broker *broker, const struct sti_request *request, const char *name,
-                       struct sti_err *err);
+[[nodiscard]] int broker_auto_create(struct broker *broker, const struct sti_request *request,
+                                     const char *name, struct sti_err *err);
 /* The same for a client that asks for the creation, as Kafka's Metadata request does. This ignores
  * broker.auto_create_kafka_only, and also creates internal topics. */
-int broker_auto_create_asked(struct broker *broker, const struct sti_request *request,
-                             const char *name, struct sti_err *err);
+[[nodiscard]] int broker_auto_create_asked(struct broker *broker, const struct sti_request *request,
+                                           const char *name, struct sti_err *err);
 /* Count a request for a missing topic with a valid name. Any thread. */
 void broker_missing_topics_note(struct broker *broker, const char *name, uint64_t now_us);
 /* List the topics that clients wait for, that `image` lacks, and that the caller may describe.
@@ -238,22 +239,28 @@ void broker_topic_log_missing(struct broker *broker, const struct sti_request *r
 
 /* These three return STI_OK, after which the result arrives through call->done, or
  * STI_E_UNAVAILABLE if the node is not serving. */
-int broker_create_topic(void *self, struct sti_topic_change *call, struct sti_err *err);
-int broker_alter_topic(void *self, struct sti_topic_change *call, struct sti_err *err);
-int broker_delete_topic(void *self, struct sti_topic_change *call, struct sti_err *err);
+[[nodiscard]] int broker_create_topic(void *self, struct sti_topic_change *call,
+                                      struct sti_err *err);
+[[nodiscard]] int broker_alter_topic(void *self, struct sti_topic_change *call,
+                                     struct sti_err *err);
+[[nodiscard]] int broker_delete_topic(void *self, struct sti_topic_change *call,
+                                      struct sti_err *err);
 /* These four return STI_OK, an error of broker_request_enter, or one of STI_E_PERMISSION_DENIED,
  * STI_E_UNKNOWN_TOPIC and STI_E_UNKNOWN_PARTITION. broker_find_leader may also
  * return an error of broker_auto_create. */
-int broker_list_topics(void *self, const struct sti_request *request,
-                       void (*visit)(void *arg, const struct sti_topic_info *topic), void *arg,
-                       struct sti_err *err);
-int broker_describe_topic(void *self, const struct sti_request *request, const char *name,
-                          void (*visit)(void *arg, const struct sti_topic_info *topic), void *arg,
-                          struct sti_err *err);
-int broker_describe_settings(void *self, const struct sti_request *request, const char *name,
-                             void (*visit)(void *arg, const struct sti_topic_config *config),
-                             void *arg, struct sti_err *err);
-int broker_find_leader(void *self, const struct sti_request *request, const char *name,
-                       int32_t partition, struct sti_node_info *out, struct sti_err *err);
+[[nodiscard]] int broker_list_topics(void *self, const struct sti_request *request,
+                                     void (*visit)(void *arg, const struct sti_topic_info *topic),
+                                     void *arg, struct sti_err *err);
+[[nodiscard]] int
+broker_describe_topic(void *self, const struct sti_request *request, const char *name,
+                      void (*visit)(void *arg, const struct sti_topic_info *topic), void *arg,
+                      struct sti_err *err);
+[[nodiscard]] int
+broker_describe_settings(void *self, const struct sti_request *request, const char *name,
+                         void (*visit)(void *arg, const struct sti_topic_config *config), void *arg,
+                         struct sti_err *err);
+[[nodiscard]] int broker_find_leader(void *self, const struct sti_request *request,
+                                     const char *name, int32_t partition, struct sti_node_info *out,
+                                     struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_TOPICS_TOPICS_H */

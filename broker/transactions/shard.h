@@ -182,12 +182,12 @@ enum { TXN_PARTICIPANT_LEN = 33 /* the bytes of a partition in a record */ };
 /* About the bytes that txn_record_write adds to the log. */
 size_t txn_record_len(const struct txn *txn);
 /* Add the record of an id to a batch. With NULL, add a record that has no effect. */
-int txn_record_write(struct sti_batch_builder *builder, const struct txn *txn, int64_t now_ms,
-                     struct sti_err *err);
+[[nodiscard]] int txn_record_write(struct sti_batch_builder *builder, const struct txn *txn,
+                                   int64_t now_ms, struct sti_err *err);
 /* Decode a record into a new id without an account; a tombstone sets `dropped`.
  * @return STI_OK, STI_E_UNSUPPORTED, STI_E_CORRUPT_BATCH, STI_E_NO_MEMORY */
-int txn_record_read(const struct sti_record *record, struct txn **out, char owner[CLIENT_NAME_SIZE],
-                    struct sti_err *err);
+[[nodiscard]] int txn_record_read(const struct sti_record *record, struct txn **out,
+                                  char owner[CLIENT_NAME_SIZE], struct sti_err *err);
 /* Allocate an id without a producer. */
 struct txn *txn_new(const char *id);
 
@@ -195,14 +195,16 @@ struct txn *txn_new(const char *id);
 
 struct txn *txn_find(const struct txn_shard *shard, const char *id);
 /* Apply a record of the log. @return as txn_record_read */
-int txn_replay(struct txn_shard *shard, const struct sti_record *record, struct sti_err *err);
+[[nodiscard]] int txn_replay(struct txn_shard *shard, const struct sti_record *record,
+                             struct sti_err *err);
 /* Find or add an id for an init, and charge it to the client.
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED */
-int txn_admit(struct txn_shard *shard, const char *id, const struct sti_request *request,
-              struct txn **out, struct sti_err *err);
+[[nodiscard]] int txn_admit(struct txn_shard *shard, const char *id,
+                            const struct sti_request *request, struct txn **out,
+                            struct sti_err *err);
 /* Make room for `count` entries, and charge them. 0 frees the entries.
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY */
-int txn_resize(struct txn *txn, uint32_t count, struct sti_err *err);
+[[nodiscard]] int txn_resize(struct txn *txn, uint32_t count, struct sti_err *err);
 /* Queue an id for the next write. */
 void txn_changed(struct txn_shard *shard, struct txn *txn);
 /* Drop the ids that were idle for too long. */

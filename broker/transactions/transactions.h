@@ -44,6 +44,7 @@ void broker_transactions_serve_verification(struct broker *broker,
                                             struct sti_peer_incoming *incoming);
 void broker_transactions_serve_markers(struct broker *broker, struct sti_peer_incoming *incoming);
 /* Implements sti_broker.transaction. */
-int broker_transaction(void *self, struct sti_transaction_call *call, struct sti_err *err);
+[[nodiscard]] int broker_transaction(void *self, struct sti_transaction_call *call,
+                                     struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_TRANSACTIONS_TRANSACTIONS_H */

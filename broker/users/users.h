@@ -88,22 +88,23 @@ void broker_users_init(struct broker *broker, const void *conf);
 void broker_users_fini(struct broker *broker);
 /* Load the users, rules and quotas of an image, if they have changed. `now` may be NULL.
  * @return STI_OK, or the error of the plugin's `load`  @thread state machine */
-int broker_users_load(struct broker *broker, const struct catalog_entries *now,
-                      struct sti_err *err);
+[[nodiscard]] int broker_users_load(struct broker *broker, const struct catalog_entries *now,
+                                    struct sti_err *err);
 /* Let the plugin create its first superuser. Call it once the cluster metadata is loaded. */
 void broker_users_start(struct broker *broker);
 /* Fail the queued logins and commands. A proposed command ends when the metadata plugin closes. */
 void broker_users_stop(struct broker *broker);
 /* struct sti_broker documents `access` and its errors. */
-int broker_access(void *self, struct sti_access *call, struct sti_err *err);
+[[nodiscard]] int broker_access(void *self, struct sti_access *call, struct sti_err *err);
 /* Check that an administrator can log in through one of the transports.
  * @return STI_OK, STI_E_CONFIG @thread main */
-int broker_users_check_reachable(struct broker *broker, struct sti_err *err);
+[[nodiscard]] int broker_users_check_reachable(struct broker *broker, struct sti_err *err);
 
 /* ---- filters.c ---- */
 
 /* Run the current command, which has filters, like sti_auth.manage. */
-int broker_filters_run(struct broker *broker, struct sti_auth_change *change, struct sti_err *err);
+[[nodiscard]] int broker_filters_run(struct broker *broker, struct sti_auth_change *change,
+                                     struct sti_err *err);
 /* Free the rules that were found. With `visit`, first show them to the caller of the command. */
 void broker_filters_end(struct broker_users *users, bool visit);
 
@@ -117,19 +118,19 @@ struct broker_entry_range {
  * them. `access` may be NULL. */
 struct broker_entry_range broker_revoked_range(const struct catalog_entries *access);
 /* Run STI_ACCESS_LOGOUT, like sti_auth.manage. */
-int broker_logout_run(struct broker *broker, const struct catalog_image *image,
-                      const struct sti_access_command *command, struct sti_auth_change *change,
-                      struct sti_err *err);
+[[nodiscard]] int broker_logout_run(struct broker *broker, const struct catalog_image *image,
+                                    const struct sti_access_command *command,
+                                    struct sti_auth_change *change, struct sti_err *err);
 
 /* ---- quotas.c: `access` may be NULL ---- */
 
 /* Put the stored quotas into effect. @return STI_OK, STI_E_DATA_LOSS */
-int broker_quotas_load(struct broker *broker, const struct catalog_entries *access,
-                       struct sti_err *err);
+[[nodiscard]] int broker_quotas_load(struct broker *broker, const struct catalog_entries *access,
+                                     struct sti_err *err);
 /* Run a command about quotas, like sti_auth.manage. */
-int broker_quotas_run(struct broker *broker, const struct catalog_image *image,
-                      const struct sti_access_command *command, struct sti_auth_change *change,
-                      struct sti_err *err);
+[[nodiscard]] int broker_quotas_run(struct broker *broker, const struct catalog_image *image,
+                                    const struct sti_access_command *command,
+                                    struct sti_auth_change *change, struct sti_err *err);
 /* Add the removal of a user's quotas to a change. A later user of that name must not get them. */
 void broker_quotas_remove_user(const char *user, struct sti_auth_change *change);
 
@@ -137,8 +138,8 @@ void broker_quotas_remove_user(const char *user, struct sti_auth_change *change)
 
 /* Check that the positive rates of a rule would limit some client.
  * @return STI_OK, with a warning in `err` if they do not yet; STI_E_INVALID_ARGUMENT */
-int broker_quota_effect_check(struct broker *broker, const struct quota_stored *rule,
-                              struct sti_err *err);
+[[nodiscard]] int broker_quota_effect_check(struct broker *broker, const struct quota_stored *rule,
+                                            struct sti_err *err);
 /* Tell `streamit doctor` whether users lack quotas, and which quotas have no effect. Call it after
  * the quotas or the users have changed.
  * @param has_new_conf  also log the rows of broker.quotas that have no effect */
@@ -153,6 +154,6 @@ void broker_logins_pause(struct broker *broker, uint64_t resume_us);
 /* Stop the periodic task, and fail the queued logins. */
 void broker_logins_stop(struct broker *broker);
 /* struct sti_broker documents `login` and its errors. */
-int broker_login(void *self, struct sti_login *call, struct sti_err *err);
+[[nodiscard]] int broker_login(void *self, struct sti_login *call, struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_USERS_USERS_H */

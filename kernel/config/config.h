@@ -24,9 +24,10 @@ struct kernel_config;
  * @param sets      `PATH=VALUE` texts; later ones win. Borrowed while the pool lives.
  * @param builtins  NULL-terminated names of further top-level groups ("broker")
  * @param roots     NULL-terminated keys of top-level options ("topics"), or NULL */
-int kernel_config_read(apr_pool_t *pool, const char *path, const char *const *sets,
-                       size_t set_count, const char *const *builtins, const char *const *roots,
-                       struct kernel_config **out, struct sti_err *err);
+[[nodiscard]] int kernel_config_read(apr_pool_t *pool, const char *path, const char *const *sets,
+                                     size_t set_count, const char *const *builtins,
+                                     const char *const *roots, struct kernel_config **out,
+                                     struct sti_err *err);
 
 /* The number of instances under `plugins`, and the name of the i-th one in the order of the file.
  */
@@ -34,9 +35,9 @@ size_t kernel_config_instance_count(const struct kernel_config *config);
 const char *kernel_config_instance(const struct kernel_config *config, size_t i);
 /* Get the file that an instance is loaded from: an override, its option `file`, or `<instance>.so`.
  * `where` is the place of that setting, for messages. */
-int kernel_config_instance_file(struct kernel_config *config, apr_pool_t *pool,
-                                const char *instance, const char **file, const char **where,
-                                struct sti_err *err);
+[[nodiscard]] int kernel_config_instance_file(struct kernel_config *config, apr_pool_t *pool,
+                                              const char *instance, const char **file,
+                                              const char **where, struct sti_err *err);
 
 /* The pool that was given to kernel_config_read. */
 apr_pool_t *kernel_config_pool(const struct kernel_config *config);
@@ -62,9 +63,9 @@ void kernel_config_instance_remove(struct kernel_config *config, size_t i);
 
 /* Fill a struct of `conf_size` bytes from a section ("node", "plugins.storage_mmap"). A missing
  * section gives the defaults. *conf is NULL if `table` is NULL. */
-int kernel_config_section(struct kernel_config *config, apr_pool_t *pool, const char *section,
-                          const struct sti_option *const *table, uint64_t conf_size, void **conf,
-                          struct sti_err *err);
+[[nodiscard]] int kernel_config_section(struct kernel_config *config, apr_pool_t *pool,
+                                        const char *section, const struct sti_option *const *table,
+                                        uint64_t conf_size, void **conf, struct sti_err *err);
 /* Accept a section without reading it. It belongs to an optional plugin that could not be loaded.
  */
 void kernel_config_skip(struct kernel_config *config, const char *section);
@@ -72,6 +73,6 @@ void kernel_config_skip(struct kernel_config *config, const char *section);
 const char *kernel_config_where(struct kernel_config *config, apr_pool_t *pool, const char *section,
                                 const char *key);
 /* Fail if an override was not used by any section. */
-int kernel_config_finish(struct kernel_config *config, struct sti_err *err);
+[[nodiscard]] int kernel_config_finish(struct kernel_config *config, struct sti_err *err);
 
 #endif /* STREAMIT_KERNEL_CONFIG_CONFIG_H */

@@ -28,8 +28,8 @@ struct kernel_config_text {
     size_t line_count;
 };
 
-int kernel_config_text_read(apr_pool_t *pool, const char *path, struct kernel_config_text *out,
-                            struct sti_err *err);
+[[nodiscard]] int kernel_config_text_read(apr_pool_t *pool, const char *path,
+                                          struct kernel_config_text *out, struct sti_err *err);
 /* The origin of a line of the text, counted from 1. Lines after the end count as the last line. */
 struct kernel_config_line kernel_config_text_origin(const struct kernel_config_text *text,
                                                     unsigned line);

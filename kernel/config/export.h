@@ -10,6 +10,6 @@
  * files are not resolved, and the caller must remove secrets.
  * @param out  returned: release it with json_decref
  * @return STI_OK, STI_E_CONFIG  @thread main */
-int kernel_config_export(const char *path, json_t **out, struct sti_err *err);
+[[nodiscard]] int kernel_config_export(const char *path, json_t **out, struct sti_err *err);
 
 #endif /* STREAMIT_KERNEL_CONFIG_EXPORT_H */

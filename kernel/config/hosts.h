@@ -23,7 +23,7 @@ void kernel_hosts_add(struct kernel_hosts *hosts, struct kernel_config *config, 
 void kernel_hosts_apply(const struct kernel_hosts *hosts, struct kernel_config *config);
 /* Refuse a default that would cut the node off from the other machines of its cluster.
  * @return STI_OK, STI_E_CONFIG */
-int kernel_hosts_check(const struct kernel_hosts *hosts, const char *const *cluster, size_t count,
-                       struct sti_err *err);
+[[nodiscard]] int kernel_hosts_check(const struct kernel_hosts *hosts, const char *const *cluster,
+                                     size_t count, struct sti_err *err);
 
 #endif /* STREAMIT_KERNEL_CONFIG_HOSTS_H */

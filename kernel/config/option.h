@@ -19,8 +19,9 @@ enum { KERNEL_OPTION_DEPTH_MAX = 4 }; /* tables within tables */
 
 /* Check every option of a table: size, key, type, offset within conf_size, and default.
  * @return STI_OK, STI_E_PLUGIN_REFUSED (the message starts with the option's name) */
-int kernel_option_check_table(apr_pool_t *scratch, const struct sti_option *const *table,
-                              uint64_t conf_size, struct sti_err *err);
+[[nodiscard]] int kernel_option_check_table(apr_pool_t *scratch,
+                                            const struct sti_option *const *table,
+                                            uint64_t conf_size, struct sti_err *err);
 
 /* True if the option is an address to listen on. Plugins have different names for it, so this goes
  * by its default, a wildcard address. An empty one does not count: it means "none" in most options. */
@@ -28,25 +29,28 @@ bool kernel_option_is_host(const struct sti_option *opt);
 /* True if `text` is `file:PATH` or `env:NAME`, and the option takes a number, a bool or a word. */
 bool kernel_option_is_scalar_reference(const struct sti_option *opt, const char *text);
 /* Store a value given as text (a default, a reference, or the right side of --set) in conf. */
-int kernel_option_store_text(apr_pool_t *pool, const struct sti_option *opt, const char *where,
-                             const char *text, void *conf, struct sti_err *err);
+[[nodiscard]] int kernel_option_store_text(apr_pool_t *pool, const struct sti_option *opt,
+                                           const char *where, const char *text, void *conf,
+                                           struct sti_err *err);
 /* Store a number that is given as text. Durations and sizes may have a suffix (lib/base/units.h).
  */
-int kernel_option_store_number(const struct sti_option *opt, const char *where, const char *text,
-                               void *conf, struct sti_err *err);
+[[nodiscard]] int kernel_option_store_number(const struct sti_option *opt, const char *where,
+                                             const char *text, void *conf, struct sti_err *err);
 /* Store a copy of a string, an enum word, a bool or a list of strings. A string may be `file:PATH`
  * or `env:NAME` (lib/base/secret.h). */
-int kernel_option_store_string(apr_pool_t *pool, const struct sti_option *opt, const char *where,
-                               const char *text, void *conf, struct sti_err *err);
-int kernel_option_store_enum(const struct sti_option *opt, const char *where, const char *word,
-                             void *conf, struct sti_err *err);
+[[nodiscard]] int kernel_option_store_string(apr_pool_t *pool, const struct sti_option *opt,
+                                             const char *where, const char *text, void *conf,
+                                             struct sti_err *err);
+[[nodiscard]] int kernel_option_store_enum(const struct sti_option *opt, const char *where,
+                                           const char *word, void *conf, struct sti_err *err);
 void kernel_option_store_bool(const struct sti_option *opt, bool value, void *conf);
-int kernel_option_store_strings(apr_pool_t *pool, const struct sti_option *opt, const char *where,
-                                struct sti_option_strings strings, void *conf, struct sti_err *err);
+[[nodiscard]] int kernel_option_store_strings(apr_pool_t *pool, const struct sti_option *opt,
+                                              const char *where, struct sti_option_strings strings,
+                                              void *conf, struct sti_err *err);
 
 /* Store all defaults of a table. Options without a default stay zero. */
-int kernel_option_defaults(apr_pool_t *pool, const struct sti_option *const *table,
-                           const char *where, void *conf, struct sti_err *err);
+[[nodiscard]] int kernel_option_defaults(apr_pool_t *pool, const struct sti_option *const *table,
+                                         const char *where, void *conf, struct sti_err *err);
 
 /* True if the option has the same value in both structs. */
 bool kernel_option_equal(const struct sti_option *opt, const void *conf_a, const void *conf_b);

@@ -57,7 +57,7 @@ struct kernel_plan {
 
 /* Read the file and fill the plan. kernel_plan_clear must follow, also after an error.
  * @return STI_OK, STI_E_CONFIG, STI_E_PLUGIN_REFUSED, STI_E_ABI_MISMATCH */
-int kernel_plan_make(struct kernel_plan *plan, struct sti_err *err);
+[[nodiscard]] int kernel_plan_make(struct kernel_plan *plan, struct sti_err *err);
 /* Free the options that no instance uses any more. Code is never unmapped. */
 void kernel_plan_clear(struct kernel_plan *plan);
 

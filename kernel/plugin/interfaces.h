@@ -45,11 +45,11 @@ const char *kernel_interface_below(const struct sti_plugin *desc, enum kernel_sw
 /* Check one vtable: its header, its size, and the slots that its capabilities require.
  * @return STI_OK, STI_E_ABI_MISMATCH (major, minor), STI_E_PLUGIN_REFUSED. The message starts with
  * the interface's id. */
-int kernel_interface_check(const struct sti_iface *iface, struct sti_err *err);
+[[nodiscard]] int kernel_interface_check(const struct sti_iface *iface, struct sti_err *err);
 /* Check that a plugin which uses this version of an interface knows its present layout. An
  * interface with major 0 may have changed since.
  * @return STI_OK, STI_E_ABI_MISMATCH */
-int kernel_interface_check_need(const char *id, uint16_t major, uint16_t minor,
-                                struct sti_err *err);
+[[nodiscard]] int kernel_interface_check_need(const char *id, uint16_t major, uint16_t minor,
+                                              struct sti_err *err);
 
 #endif /* STREAMIT_KERNEL_PLUGIN_INTERFACES_H */

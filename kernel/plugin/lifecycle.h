@@ -36,19 +36,20 @@ struct kernel_lifecycle {
 const char *kernel_lifecycle_needs(const struct kernel_instance *who,
                                    const struct kernel_instance *provider);
 /* Check the requirements of `registry`, and put it into `life` with its order. */
-int kernel_lifecycle_order(struct kernel_lifecycle *life, apr_pool_t *pool,
-                           struct kernel_registry *registry, struct sti_err *err);
+[[nodiscard]] int kernel_lifecycle_order(struct kernel_lifecycle *life, apr_pool_t *pool,
+                                         struct kernel_registry *registry, struct sti_err *err);
 /* Create the instances that are only loaded. A failure destroys them again. */
-int kernel_lifecycle_create(struct kernel_lifecycle *life, struct sti_err *err);
+[[nodiscard]] int kernel_lifecycle_create(struct kernel_lifecycle *life, struct sti_err *err);
 /* Start the instances that are created. After a failure, the earlier ones still run. */
-int kernel_lifecycle_start(struct kernel_lifecycle *life, struct sti_err *err);
+[[nodiscard]] int kernel_lifecycle_start(struct kernel_lifecycle *life, struct sti_err *err);
 /* Stop and destroy the instances after a failed start. One that does not stop is logged and kept.
  */
 void kernel_lifecycle_unwind(struct kernel_lifecycle *life);
 /* Drain and stop the started instances.
  * @return STI_OK, or the first error of a stop. After an error the caller must not destroy, unmap
  * or free anything, and must end the process. */
-int kernel_lifecycle_stop(struct kernel_lifecycle *life, uint32_t deadline_ms, struct sti_err *err);
+[[nodiscard]] int kernel_lifecycle_stop(struct kernel_lifecycle *life, uint32_t deadline_ms,
+                                        struct sti_err *err);
 /* Drain, stop and destroy the instances of `list` while the node goes on. Each gets a thread, which
  * first waits until `is_used` is false. An instance that fails or misses the deadline is not
  * destroyed, and its thread may still run. */

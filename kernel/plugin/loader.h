@@ -33,14 +33,15 @@ struct kernel_plugin {
 };
 
 /* The default folder of plugin files: ../lib/streamit, relative to the program. */
-int kernel_loader_default_dir(apr_pool_t *pool, const char **dir, struct sti_err *err);
+[[nodiscard]] int kernel_loader_default_dir(apr_pool_t *pool, const char **dir,
+                                            struct sti_err *err);
 
 /* Load and check a plugin. `file`, `path` and `optional` of *out are filled even after an error.
  * @param file  a bare name, which is looked up in `dir`, or an absolute path */
-int kernel_loader_open(apr_pool_t *pool, const char *dir, const char *file,
-                       struct kernel_plugin *out, struct sti_err *err);
-int kernel_loader_builtin(apr_pool_t *pool, const struct sti_plugin *desc,
-                          struct kernel_plugin *out, struct sti_err *err);
+[[nodiscard]] int kernel_loader_open(apr_pool_t *pool, const char *dir, const char *file,
+                                     struct kernel_plugin *out, struct sti_err *err);
+[[nodiscard]] int kernel_loader_builtin(apr_pool_t *pool, const struct sti_plugin *desc,
+                                        struct kernel_plugin *out, struct sti_err *err);
 /* True if `path` leads to the file that is mapped, and that file was not modified since. */
 bool kernel_loader_is_loaded(const struct kernel_plugin *plugin, const char *path);
 /* Remember the state of a plugin's file in `mapped`, by its path. */
@@ -51,7 +52,7 @@ bool kernel_loader_is_stale(apr_hash_t *mapped, const char *path);
 void kernel_loader_close(struct kernel_plugin *plugin);
 
 /* Check a descriptor without loading anything. `known` is the size of its symbol, in bytes. */
-int kernel_loader_check(apr_pool_t *scratch, const struct sti_plugin *desc, size_t known,
-                        bool *optional, struct sti_err *err);
+[[nodiscard]] int kernel_loader_check(apr_pool_t *scratch, const struct sti_plugin *desc,
+                                      size_t known, bool *optional, struct sti_err *err);
 
 #endif /* STREAMIT_KERNEL_PLUGIN_LOADER_H */

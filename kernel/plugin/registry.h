@@ -100,9 +100,10 @@ int kernel_registry_refuse_several(const struct kernel_registry *registry,
                                    const struct kernel_instance *who, const char *iface, int status,
                                    struct sti_err *err);
 /* Implements host->bind for the instance `who`. Any thread. */
-int kernel_registry_bind(const struct kernel_registry *registry, const struct kernel_instance *who,
-                         const char *iface, const char *instance, uint16_t major,
-                         uint16_t minor_min, struct sti_binding *out, struct sti_err *err);
+[[nodiscard]] int kernel_registry_bind(const struct kernel_registry *registry,
+                                       const struct kernel_instance *who, const char *iface,
+                                       const char *instance, uint16_t major, uint16_t minor_min,
+                                       struct sti_binding *out, struct sti_err *err);
 /* Implements host->each for the instance `who`. Any thread. */
 void kernel_registry_each(const struct kernel_registry *registry, const struct kernel_instance *who,
                           const char *iface,

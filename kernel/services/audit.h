@@ -50,7 +50,7 @@ struct kernel_audit_stats {
 struct kernel_audit *kernel_audit_new(const struct kernel_audit_conf *conf,
                                       struct kernel_executor *executor, struct kernel_log *log);
 /* Check that the file can be opened. A full disk is no error. @return STI_OK, STI_E_CONFIG */
-int kernel_audit_check(const struct kernel_audit *audit, struct sti_err *err);
+[[nodiscard]] int kernel_audit_check(const struct kernel_audit *audit, struct sti_err *err);
 /* The service `audit` of struct sti_host. */
 int kernel_audit_add(struct kernel_audit *audit, const struct sti_audit *event);
 void kernel_audit_stats(struct kernel_audit *audit, struct kernel_audit_stats *out);

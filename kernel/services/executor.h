@@ -55,15 +55,16 @@ void kernel_executor_set_urgent(struct kernel_executor *executor);
 /* Create an executor and start its first thread.
  * @param threads_max  1 to 1024
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED */
-int kernel_executor_new(struct kernel_executor **out, uint32_t threads_max, struct sti_err *err);
+[[nodiscard]] int kernel_executor_new(struct kernel_executor **out, uint32_t threads_max,
+                                      struct sti_err *err);
 /* Run the queued tasks, drop armed timers, and end the threads. Only its own tasks may still post.
  */
 void kernel_executor_free(struct kernel_executor *executor);
 
 /* Get the child executor of a storage instance, or create it. It is freed with `executor`.
  * @return as kernel_executor_new @thread main */
-int kernel_executor_for_disk(struct kernel_executor *executor, const char *instance,
-                             struct kernel_executor **out, struct sti_err *err);
+[[nodiscard]] int kernel_executor_for_disk(struct kernel_executor *executor, const char *instance,
+                                           struct kernel_executor **out, struct sti_err *err);
 
 /* These implement the services of the same names in struct sti_host. Any thread. */
 void kernel_executor_post(struct kernel_executor *executor, struct sti_task *task);

@@ -10,8 +10,8 @@
 #include "kernel/plugin/registry.h"
 
 /* Implements host->listen. `ctx` is the instance. */
-int kernel_sockets_listen(void *ctx, const char *address, uint16_t port, int *fd,
-                          struct sti_err *err);
+[[nodiscard]] int kernel_sockets_listen(void *ctx, const char *address, uint16_t port, int *fd,
+                                        struct sti_err *err);
 /* Close the kernel's descriptors of an instance. A socket then closes with its last user's. */
 void kernel_sockets_release(struct kernel_instance *instance);
 

@@ -26,7 +26,8 @@ int listen_type(const char **address);
 
 /* Look up the first address of a name. That of "localhost" is always 127.0.0.1.
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
-int listen_resolve(const char *name, uint16_t port, union listen_address *out, struct sti_err *err);
+[[nodiscard]] int listen_resolve(const char *name, uint16_t port, union listen_address *out,
+                                 struct sti_err *err);
 
 /* Return a TCP port that is free on all addresses of IPv4 and IPv6 at this moment. 0 if the machine
  * lacks IPv6, or has no such port. */
@@ -41,11 +42,12 @@ uint16_t listen_port_of(int fd);
  * such as 0.0.0.0 and 127.0.0.1
  * @return STI_OK, STI_E_IN_USE, STI_E_PERMISSION_DENIED, STI_E_RESOURCE_EXHAUSTED (descriptors),
  * STI_E_INVALID_ARGUMENT (the machine lacks the address). The message names address and port. */
-int listen_open(const union listen_address *at, int type, const int *beside, size_t beside_count,
-                int *fd, struct sti_err *err);
+[[nodiscard]] int listen_open(const union listen_address *at, int type, const int *beside,
+                              size_t beside_count, int *fd, struct sti_err *err);
 
 /* Implements host->listen for a host that never replaces an instance. `ctx` is not used. */
-int listen_unshared(void *ctx, const char *address, uint16_t port, int *fd, struct sti_err *err);
+[[nodiscard]] int listen_unshared(void *ctx, const char *address, uint16_t port, int *fd,
+                                  struct sti_err *err);
 
 /* host->listen, or listen_unshared. */
 typedef int listen_fn(void *ctx, const char *address, uint16_t port, int *fd, struct sti_err *err);
@@ -55,7 +57,8 @@ typedef int listen_fn(void *ctx, const char *address, uint16_t port, int *fd, st
  * @param fds  out: sockets with the same port, which the caller closes; -1 for none. On success
  * the first one exists, and on failure none
  * @return as `service`; also STI_E_IN_USE if the port is taken on only one of the two addresses */
-int listen_dual_stack(listen_fn *service, void *ctx, const char *address, uint16_t port,
-                      int fds[LISTEN_SOCKETS_MAX], struct sti_err *err);
+[[nodiscard]] int listen_dual_stack(listen_fn *service, void *ctx, const char *address,
+                                    uint16_t port, int fds[LISTEN_SOCKETS_MAX],
+                                    struct sti_err *err);
 
 #endif /* STREAMIT_LIB_BASE_LISTEN_H */

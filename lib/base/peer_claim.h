@@ -25,9 +25,9 @@ struct peer_claim {
 
 /* Register `service` now, or later if its name is taken. The name is borrowed until the end.
  * @return STI_OK; an error of sti_peer.serve, after which the claim is not started */
-int peer_claim_start(struct peer_claim *claim, const struct sti_host *host,
-                     const struct sti_binding *peer, const struct sti_peer_service *service,
-                     struct sti_err *err);
+[[nodiscard]] int peer_claim_start(struct peer_claim *claim, const struct sti_host *host,
+                                   const struct sti_binding *peer,
+                                   const struct sti_peer_service *service, struct sti_err *err);
 /* Withdraw the service, or stop retrying. It does nothing unless the claim is started. */
 void peer_claim_end(struct peer_claim *claim);
 

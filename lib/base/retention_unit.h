@@ -12,6 +12,6 @@
  * and so do values that are no numbers.
  * @return STI_OK; STI_E_CONFIG for less than an hour or 1 MB without a unit. The message does not
  * name the key */
-int retention_unit_check(const char *key, const char *value, struct sti_err *err);
+[[nodiscard]] int retention_unit_check(const char *key, const char *value, struct sti_err *err);
 
 #endif /* STREAMIT_LIB_BASE_RETENTION_UNIT_H */

@@ -32,8 +32,8 @@ bool secret_is_reference(const char *text);
 /* Get the value that `text` refers to, or a copy of `text` if it is no reference. The value is
  * overwritten when the pool is destroyed.
  * @return STI_OK; STI_E_CONFIG, with `where` and the reference in the message */
-int secret_resolve(apr_pool_t *pool, const struct sti_option *opt, const char *where,
-                   const char *text, const char **out, struct sti_err *err);
+[[nodiscard]] int secret_resolve(apr_pool_t *pool, const struct sti_option *opt, const char *where,
+                                 const char *text, const char **out, struct sti_err *err);
 
 /* Copy a message, and replace remembered values by their references. It is truncated to `size`. */
 void secret_mask(const char *text, char *out, size_t size);

@@ -27,7 +27,8 @@ struct topic_question {
 };
 
 /* @return STI_OK, STI_E_INVALID_ARGUMENT */
-static inline int topic_question_check(const struct topic_question *question, struct sti_err *err)
+[[nodiscard]] static inline int topic_question_check(const struct topic_question *question,
+                                                     struct sti_err *err)
 {
     const char *principal = question->principal, *colon = strchr(principal, ':');
     struct in6_addr address;
@@ -50,10 +51,11 @@ static inline int topic_question_check(const struct topic_question *question, st
 
 /* Fill in `rights`. The reasons name rules, so `caller` needs the right to list those. Any thread.
  * @return STI_OK, STI_E_INVALID_ARGUMENT, or an error of sti_broker.authorize for the caller */
-static inline int topic_rights_find(const struct sti_binding *broker,
-                                    const struct sti_request *caller,
-                                    const struct topic_question *question,
-                                    struct topic_right rights[TOPIC_RIGHTS], struct sti_err *err)
+[[nodiscard]] static inline int topic_rights_find(const struct sti_binding *broker,
+                                                  const struct sti_request *caller,
+                                                  const struct topic_question *question,
+                                                  struct topic_right rights[TOPIC_RIGHTS],
+                                                  struct sti_err *err)
 {
     static const int operations[TOPIC_RIGHTS] = {
         STI_OP_READ,   STI_OP_WRITE, STI_OP_DESCRIBE,         STI_OP_CREATE,

@@ -49,24 +49,25 @@ struct datadir_identity {
 /* Lock the folder, and read its identity or choose a new one.
  * @param data_dir  absolute; must outlive `out`
  * @param joins     a new folder gets its cluster id later, from datadir_identity_join */
-int datadir_identity_open(const char *data_dir, int32_t node_id, bool joins,
-                          struct datadir_identity *out, struct sti_err *err);
+[[nodiscard]] int datadir_identity_open(const char *data_dir, int32_t node_id, bool joins,
+                                        struct datadir_identity *out, struct sti_err *err);
 /* Return the error that datadir_identity_open would find in an existing folder or its file,
  * except STI_E_IN_USE. It writes nothing, and locks only a folder that it cannot write. */
-int datadir_identity_check(const char *data_dir, int32_t node_id, struct sti_err *err);
+[[nodiscard]] int datadir_identity_check(const char *data_dir, int32_t node_id,
+                                         struct sti_err *err);
 /* Store the cluster id.
  * @return STI_OK, STI_E_PRECONDITION (it belongs to another cluster), STI_E_DISK_FULL, STI_E_IO
  * @thread any */
-int datadir_identity_join(struct datadir_identity *identity, const char *cluster_id,
-                          struct sti_err *err);
+[[nodiscard]] int datadir_identity_join(struct datadir_identity *identity, const char *cluster_id,
+                                        struct sti_err *err);
 /* Replace the cluster id. For tools that work on a stopped node.
  * @return STI_OK, STI_E_DISK_FULL, STI_E_IO */
-int datadir_identity_replace(struct datadir_identity *identity, const char *cluster_id,
-                             struct sti_err *err);
+[[nodiscard]] int datadir_identity_replace(struct datadir_identity *identity,
+                                           const char *cluster_id, struct sti_err *err);
 /* Write and sync a new identity and the names of new folders. Returns at once if there are none.
  * @return STI_OK, STI_E_IO
  * @thread any, one at a time */
-int datadir_identity_sync(struct datadir_identity *identity, struct sti_err *err);
+[[nodiscard]] int datadir_identity_sync(struct datadir_identity *identity, struct sti_err *err);
 /* The checksum of the small files of a data folder: CRC-32, as in zip and Ethernet. */
 uint32_t datadir_identity_sum(const char *bytes, size_t len);
 /* Unlock the folder. The files stay. */

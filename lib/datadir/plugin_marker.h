@@ -39,17 +39,19 @@ struct plugin_marker {
 };
 
 /* Compare the markers in the data folder with the instances of the configuration. */
-int plugin_marker_check(const char *data_dir, const struct plugin_marker *const *engines,
-                        size_t count, struct sti_err *err);
+[[nodiscard]] int plugin_marker_check(const char *data_dir,
+                                      const struct plugin_marker *const *engines, size_t count,
+                                      struct sti_err *err);
 /* Read the path from a PLUGIN_MARKER_LINK. `file` is absolute, or relative to dir_fd.
  * @return false if there is no such file */
 bool plugin_marker_link(int dir_fd, const char *file, char path[PATH_MAX]);
 /* Forget the empty disks of instances that the configuration no longer has, so that they can be
  * unmounted. */
-int plugin_marker_forget(const char *data_dir, const struct plugin_marker *const *engines,
-                         size_t count, struct sti_err *err);
+[[nodiscard]] int plugin_marker_forget(const char *data_dir,
+                                       const struct plugin_marker *const *engines, size_t count,
+                                       struct sti_err *err);
 /* Write the marker of an instance, if the instance has a folder and the marker is missing. */
-int plugin_marker_write(const char *data_dir, const struct plugin_marker *engine,
-                        struct sti_err *err);
+[[nodiscard]] int plugin_marker_write(const char *data_dir, const struct plugin_marker *engine,
+                                      struct sti_err *err);
 
 #endif /* STREAMIT_LIB_DATADIR_PLUGIN_MARKER_H */

@@ -135,10 +135,11 @@ struct h2_stats {
  * what it points to, `host`, `events` and `ctx` must stay valid until h2_free.
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED (file descriptors)
  * @thread main */
-int h2_new(const struct sti_host *host, const struct h2_conf *conf, const struct h2_events *events,
-           void *ctx, struct h2 **out, struct sti_err *err);
+[[nodiscard]] int h2_new(const struct sti_host *host, const struct h2_conf *conf,
+                         const struct h2_events *events, void *ctx, struct h2 **out,
+                         struct sti_err *err);
 /* Listen for connections. The parameters and errors are those of net_listen. @thread main */
-int h2_listen(struct h2 *h2, const char *host, int *port, struct sti_err *err);
+[[nodiscard]] int h2_listen(struct h2 *h2, const char *host, int *port, struct sti_err *err);
 
 /* Call net_hand_over, and wait until the clients begin their new calls on other connections. The
  * calls in progress go on. h2_stop must follow. */
@@ -148,7 +149,7 @@ void h2_hand_over(struct h2 *h2, uint32_t deadline_ms);
  * `closed` has run for every call.
  * @return STI_OK; STI_E_TIMED_OUT if a callback or a disk read blocks: call again
  * @thread main */
-int h2_stop(struct h2 *h2, uint32_t deadline_ms, struct sti_err *err);
+[[nodiscard]] int h2_stop(struct h2 *h2, uint32_t deadline_ms, struct sti_err *err);
 /* Call this after a successful h2_stop, after a failed h2_listen, or if the threads never started.
  * References to calls may outlive the endpoint. NULL is ignored. @thread main */
 void h2_free(struct h2 *h2);
@@ -203,7 +204,7 @@ void h2_call_open(struct h2_call *call);
  * `sent` follows unless the call ends first.
  * @return STI_OK; STI_E_NO_MEMORY: the slices still belong to the caller
  * @thread any */
-int h2_call_send(struct h2_call *call, struct sti_slice *slices, size_t count);
+[[nodiscard]] int h2_call_send(struct h2_call *call, struct sti_slice *slices, size_t count);
 /* Put these around one h2_call_send of at most NET_GUEST_BYTES_MAX, to send it on the calling
  * thread if the loop sleeps (net_try_enter). Call h2_call_leave only if h2_call_try_enter has
  * returned true. It may run `sent`, but no other event. @thread any */
@@ -243,7 +244,7 @@ struct h2_dial {
  * @return STI_OK, STI_E_NO_MEMORY, STI_E_RESOURCE_EXHAUSTED (threads), STI_E_UNAVAILABLE (after
  * h2_stop)
  * @thread any */
-int h2_call_dial(struct h2 *h2, const struct h2_dial *dial, struct h2_call **out,
-                 struct sti_err *err);
+[[nodiscard]] int h2_call_dial(struct h2 *h2, const struct h2_dial *dial, struct h2_call **out,
+                               struct sti_err *err);
 
 #endif /* STREAMIT_LIB_HTTP2_HTTP2_H */

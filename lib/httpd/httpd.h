@@ -66,8 +66,8 @@ struct httpd {
 
 /* Listen, serve, and announce the address. `server` must be all zero. Only in a plugin's `start`.
  * @return STI_OK, an error of sti_host.listen, STI_E_RESOURCE_EXHAUSTED (no thread) */
-int httpd_start(struct httpd *server, const struct sti_host *host, const struct httpd_conf *conf,
-                struct sti_err *err);
+[[nodiscard]] int httpd_start(struct httpd *server, const struct sti_host *host,
+                              const struct httpd_conf *conf, struct sti_err *err);
 /* Stop accepting, and wait until the requests in progress are answered. It may be called again.
  * @param idle_ms  how long to wait for requests that are on their way on idle connections */
 void httpd_hand_over(struct httpd *server, uint32_t idle_ms, uint32_t deadline_ms);

@@ -47,11 +47,11 @@ struct https_request {
 
 /* Instead of a start: prepare a worker without a thread. One thread at a time may call https_get.
  * @return STI_OK, STI_E_NO_MEMORY */
-int https_worker_init(struct https_worker *worker, struct sti_err *err);
+[[nodiscard]] int https_worker_init(struct https_worker *worker, struct sti_err *err);
 /* Start the thread. `run` returns the milliseconds until its next call, which may come earlier.
  * @return STI_OK, STI_E_NO_MEMORY */
-int https_worker_start(struct https_worker *worker, uint32_t (*run)(void *arg), void *arg,
-                       struct sti_err *err);
+[[nodiscard]] int https_worker_start(struct https_worker *worker, uint32_t (*run)(void *arg),
+                                     void *arg, struct sti_err *err);
 /* Have `run` called soon, or again if it is running. It does not block, and has no effect on a
  * worker that does not run. @thread any, but not during the start or https_worker_fini */
 void https_worker_wake(struct https_worker *worker);
@@ -65,8 +65,8 @@ void https_worker_fini(struct https_worker *worker);
  * @return STI_OK (HTTP 200), STI_E_NOT_FOUND (404), STI_E_CANCELLED (the worker stops),
  * STI_E_NO_MEMORY; STI_E_UNAVAILABLE for all other failures
  * @thread the worker's */
-int https_get(struct https_worker *worker, const struct https_request *request, struct buffer *body,
-              struct sti_err *err);
+[[nodiscard]] int https_get(struct https_worker *worker, const struct https_request *request,
+                            struct buffer *body, struct sti_err *err);
 
 /* True if the network cannot change the response: the URL has https, or http on this machine. */
 bool https_url_is_secure(const char *url);

@@ -22,7 +22,8 @@ const char *metalog_path_tail(const char *path);
 int metalog_io_error(const char *path, struct sti_err *err, const char *what, int error);
 /* Set `err` to "<path>: position <pos>: <what>".
  * @return STI_E_DATA_LOSS */
-int metalog_corruption(const char *path, struct sti_err *err, uint64_t pos, const char *what);
+[[nodiscard]] int metalog_corruption(const char *path, struct sti_err *err, uint64_t pos,
+                                     const char *what);
 
 /* Return "<a>/<b>", which the caller frees. It is never NULL. */
 char *metalog_path_join(const char *a, const char *b);

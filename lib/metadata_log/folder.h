@@ -23,14 +23,14 @@ struct metalog_listing {
 
 /* Open and lock the folder; create it if necessary. After a failure, `*dir_fd` is -1.
  * @return STI_OK, STI_E_IN_USE (another node has locked it), an I/O status */
-int metalog_folder_open(const char *path, int *dir_fd, struct sti_err *err);
+[[nodiscard]] int metalog_folder_open(const char *path, int *dir_fd, struct sti_err *err);
 /* Sync the parent folder, so that `path` survives a power failure. @return STI_OK, an I/O status */
-int metalog_folder_sync_parent(const char *path, struct sti_err *err);
+[[nodiscard]] int metalog_folder_sync_parent(const char *path, struct sti_err *err);
 /* List the logs and snapshots, and delete the temporary files that a crash has left. Other files
  * are ignored. After a failure, `*out` is empty.
  * @return STI_OK, an I/O status */
-int metalog_folder_clean_and_list(int dir_fd, const char *path, struct metalog_listing *out,
-                                  struct sti_err *err);
+[[nodiscard]] int metalog_folder_clean_and_list(int dir_fd, const char *path,
+                                                struct metalog_listing *out, struct sti_err *err);
 /* Free the arrays of a listing. */
 void metalog_listing_fini(struct metalog_listing *listing);
 

@@ -65,28 +65,30 @@ struct metalog_log {
  * @param uncertain  out: the file may or may not exist after a crash, so the caller must not append
  * to an older log either
  * @return STI_OK, an I/O status */
-int metalog_log_create(struct metalog_log *log, int dir_fd, const char *dir_path, uint64_t base,
-                       uint64_t reserve_bytes, bool *uncertain, struct sti_err *err);
+[[nodiscard]] int metalog_log_create(struct metalog_log *log, int dir_fd, const char *dir_path,
+                                     uint64_t base, uint64_t reserve_bytes, bool *uncertain,
+                                     struct sti_err *err);
 /* Open an existing log and check its header. After a failure, the log is closed.
  * @return STI_OK, STI_E_DATA_LOSS, STI_E_UNSUPPORTED (format version), an I/O status */
-int metalog_log_open(struct metalog_log *log, int dir_fd, const char *dir_path, uint64_t base,
-                     uint64_t reserve_bytes, struct sti_err *err);
+[[nodiscard]] int metalog_log_open(struct metalog_log *log, int dir_fd, const char *dir_path,
+                                   uint64_t base, uint64_t reserve_bytes, struct sti_err *err);
 /* Check every frame, visit every command with an index above `after`, and find the end of the log.
  * The file is not changed; metalog_log_recover_tail does that.
  * @return STI_OK, STI_E_DATA_LOSS (with file and position), an I/O status, an error of `visit` */
-int metalog_log_replay(struct metalog_log *log, uint64_t after, metalog_visit_fn *visit, void *arg,
-                       struct sti_err *err);
+[[nodiscard]] int metalog_log_replay(struct metalog_log *log, uint64_t after,
+                                     metalog_visit_fn *visit, void *arg, struct sti_err *err);
 /* Prepare a replayed log for appends: truncate an incomplete tail, and reserve space. A failed
  * sync may have left the last frame in the page cache only, so it is written again if the disk
  * lacks it, and synced.
  * @return STI_OK, an I/O status */
-int metalog_log_recover_tail(struct metalog_log *log, struct sti_err *err);
+[[nodiscard]] int metalog_log_recover_tail(struct metalog_log *log, struct sti_err *err);
 /* Append `count` commands as one frame, and sync it. Their indexes start at end_index + 1.
  * @param uncertain  out: the sync failed, or a partial frame could not be removed. No append is
  * allowed until the file has been replayed. If false, a failure has changed nothing.
  * @return STI_OK, STI_E_MESSAGE_TOO_LARGE (no commands, or too much for a frame), an I/O status */
-int metalog_log_append(struct metalog_log *log, const struct metalog_command *commands,
-                       size_t count, bool *uncertain, struct sti_err *err);
+[[nodiscard]] int metalog_log_append(struct metalog_log *log,
+                                     const struct metalog_command *commands, size_t count,
+                                     bool *uncertain, struct sti_err *err);
 /* Refill the reserved space, and update `space_low`. metalog_log_append calls this itself. */
 void metalog_log_reserve(struct metalog_log *log);
 /* Free the reserved space, before a new log replaces this one. Does nothing unless the log is

@@ -26,21 +26,22 @@ void metalog_snapshot_name(char name[32], uint64_t index);
  * unless only the sync of the folder has failed.
  * @param len  out: the size of the file
  * @return STI_OK, an I/O status, an error of `fill` */
-int metalog_snapshot_write(int dir_fd, const char *dir_path, uint64_t index, metalog_fill_fn *fill,
-                           void *fill_ctx, uint64_t *len, struct sti_err *err);
+[[nodiscard]] int metalog_snapshot_write(int dir_fd, const char *dir_path, uint64_t index,
+                                         metalog_fill_fn *fill, void *fill_ctx, uint64_t *len,
+                                         struct sti_err *err);
 /* Read and check a snapshot.
  * @param file  out: the whole file; the caller frees it. The payload is at
  *              METALOG_SNAPSHOT_HEADER_LEN.
  * @return STI_OK, STI_E_DATA_LOSS (with file and position), STI_E_UNSUPPORTED (format version), an
  * I/O status */
-int metalog_snapshot_read(int dir_fd, const char *dir_path, uint64_t index, uint8_t **file,
-                          uint64_t *len, struct sti_err *err);
+[[nodiscard]] int metalog_snapshot_read(int dir_fd, const char *dir_path, uint64_t index,
+                                        uint8_t **file, uint64_t *len, struct sti_err *err);
 
 /* Replace the file "note-<name>" durably. @return STI_OK, an I/O status */
-int metalog_note_write(int dir_fd, const char *dir_path, const char *name, const void *data,
-                       size_t len, struct sti_err *err);
+[[nodiscard]] int metalog_note_write(int dir_fd, const char *dir_path, const char *name,
+                                     const void *data, size_t len, struct sti_err *err);
 /* Read a note. The caller frees `*data`. @return STI_E_NOT_FOUND, or as metalog_snapshot_read */
-int metalog_note_read(int dir_fd, const char *dir_path, const char *name, void **data, size_t *len,
-                      struct sti_err *err);
+[[nodiscard]] int metalog_note_read(int dir_fd, const char *dir_path, const char *name, void **data,
+                                    size_t *len, struct sti_err *err);
 
 #endif /* STREAMIT_LIB_METADATA_LOG_SNAPSHOT_H */

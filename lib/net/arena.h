@@ -40,14 +40,15 @@ void net_arena_set_account(struct net_arena *arena, struct pool_account *account
 
 /* Check that the client may spend `bytes` more on this request; see pool_check.
  * @return STI_OK, STI_E_THROTTLED */
-int net_arena_check(const struct net_arena *arena, uint64_t bytes, struct sti_err *err);
+[[nodiscard]] int net_arena_check(const struct net_arena *arena, uint64_t bytes,
+                                  struct sti_err *err);
 
 /* Charge in advance, so that at least `bytes` are reserved. Later allocations use them up. The rest
  * stands for memory that others allocate for the request, such as the broker. */
 void net_arena_cover(struct net_arena *arena, uint64_t bytes);
 
 /* Call net_arena_cover if net_arena_check allows it. @return STI_OK, STI_E_THROTTLED */
-int net_arena_reserve(struct net_arena *arena, uint64_t bytes, struct sti_err *err);
+[[nodiscard]] int net_arena_reserve(struct net_arena *arena, uint64_t bytes, struct sti_err *err);
 
 /* Give a batch the owner of the request's message, so that the broker can send it to followers from
  * there (decisions/replication.md#speed). A follower that hangs then keeps a few MB of the client's

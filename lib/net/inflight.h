@@ -53,8 +53,8 @@ struct net_fetched net_unread_measure(const struct pool_account *account,
  * the limit by a quarter, so that stalled consumers do not stop one that keeps up.
  * @param max_bytes  of the fetch; 0 if the response cannot be made smaller
  * @return STI_OK; STI_E_THROTTLED: the old charge stays */
-int net_unread_charge(struct net_unread *unread, uint64_t bytes, uint64_t max_bytes,
-                      struct sti_err *err);
+[[nodiscard]] int net_unread_charge(struct net_unread *unread, uint64_t bytes, uint64_t max_bytes,
+                                    struct sti_err *err);
 
 /* Reduce the charge of a request to at most `keep` bytes. @return the number of bytes released */
 static inline uint64_t net_unread_release(struct net_unread *unread, uint64_t keep)
@@ -142,8 +142,8 @@ uint64_t net_client_key(const char *principal, uint64_t address_hash);
  * @param err  also set for a displaced call
  * @return STI_OK; STI_E_THROTTLED if the pool of calls is full, no call can be displaced, or many
  * calls of the client are closed; STI_E_NO_MEMORY */
-int net_claim_enter(struct net_claims *claims, struct net_claim *claim, struct net_arrival *arrival,
-                    struct sti_err *err);
+[[nodiscard]] int net_claim_enter(struct net_claims *claims, struct net_claim *claim,
+                                  struct net_arrival *arrival, struct sti_err *err);
 
 /* The client of a call that has entered no longer waits for it. Release all its charges. */
 void net_claim_close(struct net_claim *claim);
@@ -153,7 +153,7 @@ void net_claim_leave(struct net_claim *claim);
 
 /* Count the call as one that waits for data, until it is closed. Call this at most once.
  * @return STI_OK, STI_E_THROTTLED */
-int net_claim_wait(struct net_claim *claim, struct sti_err *err);
+[[nodiscard]] int net_claim_wait(struct net_claim *claim, struct sti_err *err);
 
 /* Record that the request has received or sent a message. Needs no serialization. */
 static inline void net_claim_touch(struct net_claim *claim)

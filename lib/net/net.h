@@ -208,8 +208,9 @@ struct net_stats {
  * copied; what it points to, `host`, `protocol` and `ctx` must stay valid until net_free.
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED (file descriptors)
  * @thread main */
-int net_new(const struct sti_host *host, const struct net_conf *conf,
-            const struct net_protocol *protocol, void *ctx, struct net **out, struct sti_err *err);
+[[nodiscard]] int net_new(const struct sti_host *host, const struct net_conf *conf,
+                          const struct net_protocol *protocol, void *ctx, struct net **out,
+                          struct sti_err *err);
 
 /* Listen on one address, or on all IPv4 and IPv6 addresses if `host` is a wildcard. Call this at
  * most once.
@@ -217,7 +218,7 @@ int net_new(const struct sti_host *host, const struct net_conf *conf,
  * @return STI_OK, STI_E_IN_USE, STI_E_PERMISSION_DENIED, STI_E_INVALID_ARGUMENT (host),
  * STI_E_RESOURCE_EXHAUSTED (file descriptors or threads), STI_E_UNAVAILABLE (after net_stop)
  * @thread main */
-int net_listen(struct net *net, const char *host, int *port, struct sti_err *err);
+[[nodiscard]] int net_listen(struct net *net, const char *host, int *port, struct sti_err *err);
 
 /* Leave new connections to another instance, which may share the socket. After a short time for the
  * newest connections, begin to drain all. net_stop must follow. @thread that of net_stop */
@@ -227,7 +228,7 @@ void net_hand_over(struct net *net, uint32_t deadline_ms);
  * After three quarters of the deadline, abort the rest. After success no thread or socket is left.
  * @return STI_OK; STI_E_TIMED_OUT if a callback or a disk read blocks: call again
  * @thread main */
-int net_stop(struct net *net, uint32_t deadline_ms, struct sti_err *err);
+[[nodiscard]] int net_stop(struct net *net, uint32_t deadline_ms, struct sti_err *err);
 
 /* Call this after a successful net_stop, after a failed net_listen, or if the threads never
  * started. NULL is ignored. @thread main */
@@ -357,8 +358,8 @@ void net_check_at(struct net_conn *conn, uint64_t due_us);
  * @return STI_OK, STI_E_NO_MEMORY, STI_E_RESOURCE_EXHAUSTED (threads), STI_E_UNAVAILABLE (after
  * net_stop)
  * @thread any */
-int net_dial_new(struct net *net, const char *address, uint32_t timeout_ms, bool urgent,
-                 struct net_conn **out, struct sti_err *err);
+[[nodiscard]] int net_dial_new(struct net *net, const char *address, uint32_t timeout_ms,
+                               bool urgent, struct net_conn **out, struct sti_err *err);
 
 /* Hand the connection and the caller's reference to its loop. `open` follows, or only `closed` with
  * conn->error set. The connection uses TLS if net_conf.tls is set, unless TLS is optional and the

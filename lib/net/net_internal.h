@@ -163,7 +163,7 @@ struct net_loop {
 /* Start the threads, unless they run already.
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_UNAVAILABLE (after net_stop)
  * @thread any */
-int net_start(struct net *net, struct sti_err *err);
+[[nodiscard]] int net_start(struct net *net, struct sti_err *err);
 /* Drop a reference; the last one frees the memory. @thread any */
 void net_unref(struct net *net);
 

@@ -42,6 +42,6 @@ void net_port_unpublish(struct net_port_metrics *metrics);
 
 /* The step `drain` of a listener's lifecycle. After a reload, it leaves new connections to the
  * successor first. @return as net_stop */
-int net_port_drain(struct net *net, uint32_t deadline_ms, struct sti_err *err);
+[[nodiscard]] int net_port_drain(struct net *net, uint32_t deadline_ms, struct sti_err *err);
 
 #endif /* STREAMIT_LIB_NET_PORT_H */

@@ -56,11 +56,12 @@ struct object_job {
 extern const struct sti_objects object_vtable;
 
 /* @return STI_OK; STI_E_NO_MEMORY. Call object_calls_fini in both cases. */
-int object_calls_init(struct object_calls *calls, struct sti_err *err);
+[[nodiscard]] int object_calls_init(struct object_calls *calls, struct sti_err *err);
 void object_calls_fini(struct object_calls *calls);
 /* Refuse new calls, abort all jobs, and wait until they are finished.
  * @return STI_OK; STI_E_TIMED_OUT if a thread still waits for the store */
-int object_calls_stop(struct object_calls *calls, uint32_t deadline_ms, struct sti_err *err);
+[[nodiscard]] int object_calls_stop(struct object_calls *calls, uint32_t deadline_ms,
+                                    struct sti_err *err);
 /* Take a job that may run now, or NULL. The caller must finish it. @locks mu held */
 struct object_job *object_calls_take(struct object_calls *calls);
 

@@ -131,10 +131,10 @@ void peerconn_fini(struct peerconn *core);
 /* Start to accept links, once the engine listens. @param address  the advertised address */
 void peerconn_start(struct peerconn *core, const char *address);
 /* Refuse new calls, and wait for those in flight. @return STI_OK, STI_E_TIMED_OUT */
-int peerconn_drain(void *self, uint32_t deadline_ms, struct sti_err *err);
+[[nodiscard]] int peerconn_drain(void *self, uint32_t deadline_ms, struct sti_err *err);
 /* Close all connections and links, and wait until they have ended.
  * @return STI_OK, STI_E_TIMED_OUT */
-int peerconn_stop(struct peerconn *core, uint32_t deadline_ms, struct sti_err *err);
+[[nodiscard]] int peerconn_stop(struct peerconn *core, uint32_t deadline_ms, struct sti_err *err);
 /* Wake drain or stop, if one of them is waiting. */
 void peerconn_wake_waiters(struct peerconn *core);
 /* Count the end of a call, with its status. */
@@ -144,11 +144,12 @@ void peerconn_call_started(struct peerconn *core, enum peerconn_direction direct
 /* Register a service. In all slots of struct sti_peer, `self` starts with struct peerconn.
  * @return STI_OK, STI_E_INVALID_ARGUMENT (name), STI_E_ALREADY_EXISTS, STI_E_NO_MEMORY (too
  * many) */
-int peerconn_serve(void *self, const struct sti_peer_service *service, struct sti_err *err);
+[[nodiscard]] int peerconn_serve(void *self, const struct sti_peer_service *service,
+                                 struct sti_err *err);
 /* Unregister a service, and wait for its running handlers. @return STI_OK, STI_E_NOT_FOUND */
-int peerconn_withdraw(void *self, const char *name, struct sti_err *err);
+[[nodiscard]] int peerconn_withdraw(void *self, const char *name, struct sti_err *err);
 /* Return the address and the limits. @return STI_OK, STI_E_PRECONDITION (not started) */
-int peerconn_info(void *self, struct sti_peer_info *out, struct sti_err *err);
+[[nodiscard]] int peerconn_info(void *self, struct sti_peer_info *out, struct sti_err *err);
 /* Return the limit on incoming connections: connections_max, or its default for this machine. */
 uint32_t peerconn_incoming_max(const struct sti_host *host, const struct peerconn_conf *conf);
 /* Run the handler of an incoming call. @return false if its service is not registered */
@@ -191,10 +192,11 @@ bool peerconn_link_hello(struct peerconn_link *link, int32_t expected_id, int st
                          const char *text);
 /* Check that cluster id `other` is this node's. A node without a cluster ("") matches any.
  * @return STI_OK, STI_E_PERMISSION_DENIED (the caller prefixes the message with the other node) */
-int peerconn_cluster_check(const struct sti_host *host, const char *other, struct sti_err *err);
+[[nodiscard]] int peerconn_cluster_check(const struct sti_host *host, const char *other,
+                                         struct sti_err *err);
 /* Check that the node id in the hello matches the certificate, if there is one.
  * @return STI_OK, STI_E_PERMISSION_DENIED */
-int peerconn_certificate_check(const struct peerconn_link *link, struct sti_err *err);
+[[nodiscard]] int peerconn_certificate_check(const struct peerconn_link *link, struct sti_err *err);
 /* Count, log and audit a handshake that this node has refused. */
 void peerconn_report_refusal(struct peerconn *core, const char *address,
                              const struct sti_err *reason);
@@ -206,13 +208,13 @@ void peerconn_respond(struct sti_peer_incoming *incoming, int status, const stru
 /* Create a connection, and start to connect.
  * @return STI_OK, STI_E_INVALID_ARGUMENT (address), STI_E_UNAVAILABLE (draining),
  * STI_E_RESOURCE_EXHAUSTED (connections_max) */
-int peerconn_dial(void *self, const struct sti_peer_dial *args, struct sti_peer_connection **out,
-                  struct sti_err *err);
+[[nodiscard]] int peerconn_dial(void *self, const struct sti_peer_dial *args,
+                                struct sti_peer_connection **out, struct sti_err *err);
 /* Start a call. Its `done` runs only after STI_OK.
  * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_MESSAGE_TOO_LARGE, STI_E_NO_MEMORY,
  * STI_E_THROTTLED, STI_E_UNAVAILABLE, or the error of the last attempt to connect */
-int peerconn_call(struct sti_peer_connection *connection, struct sti_peer_call *call,
-                  struct sti_err *err);
+[[nodiscard]] int peerconn_call(struct sti_peer_connection *connection, struct sti_peer_call *call,
+                                struct sti_err *err);
 /* End a call with STI_E_CANCELLED. @return false if it is not in flight */
 bool peerconn_cancel(struct sti_peer_connection *connection, const struct sti_peer_call *call);
 /* Break the link and reconnect, or skip the wait before the next attempt. */

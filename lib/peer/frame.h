@@ -69,8 +69,8 @@ struct peerconn_frame {
 
 /* Read the next frame up to its payload. The cursor then has at least `payload_len` bytes left.
  * @return STI_OK, STI_E_CORRUPT_BATCH (malformed, or a payload above `payload_max`) */
-int peerconn_frame_read(struct cursor *cursor, uint64_t payload_max, struct peerconn_frame *out,
-                        struct sti_err *err);
+[[nodiscard]] int peerconn_frame_read(struct cursor *cursor, uint64_t payload_max,
+                                      struct peerconn_frame *out, struct sti_err *err);
 
 /* An outgoing frame. It is reference counted, and owns the slices that point into it. */
 struct peerconn_message {

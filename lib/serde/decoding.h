@@ -103,8 +103,8 @@ struct proto_schema;
  * @param texts  borrowed: an array of descriptors in Base64: the imports, and last the schema
  * @param bytes  out: about the memory that it uses
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
-int proto_schema_new(const json_t *texts, struct proto_schema **out, size_t *bytes,
-                     struct sti_err *err);
+[[nodiscard]] int proto_schema_new(const json_t *texts, struct proto_schema **out, size_t *bytes,
+                                   struct sti_err *err);
 /* NULL is allowed. */
 void proto_schema_free(struct proto_schema *schema);
 /* Decode a list of message indexes, and the message. */
@@ -115,8 +115,9 @@ const char *decode_protobuf_name(struct decoding *dec, const struct proto_schema
 /* Append a list of message indexes, and the message. `value` is borrowed, and not changed.
  * @param message  its full name; NULL: the first message of the schema
  * @return as encode_avro; STI_E_UNSUPPORTED: the registry has sent no descriptor */
-int encode_protobuf(const struct proto_schema *schema, const char *message,
-                    const struct jnode *value, struct buffer *out, struct sti_err *err);
+[[nodiscard]] int encode_protobuf(const struct proto_schema *schema, const char *message,
+                                  const struct jnode *value, struct buffer *out,
+                                  struct sti_err *err);
 
 /* ---- avro/ ---- */
 
@@ -126,7 +127,8 @@ struct writer_schema;
  * @param texts  borrowed: an array with at least one string. The last is the schema, and the
  *               others are its references, in any order.
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
-int writer_schema_new(const json_t *texts, struct writer_schema **out, struct sti_err *err);
+[[nodiscard]] int writer_schema_new(const json_t *texts, struct writer_schema **out,
+                                    struct sti_err *err);
 /* About the memory that it uses. */
 size_t writer_schema_bytes(const struct writer_schema *schema);
 /* NULL is allowed. */
@@ -136,7 +138,7 @@ void decode_avro(struct decoding *dec, const struct writer_schema *schema);
 /* Append a value in that encoding. `value` is borrowed, and not changed.
  * @param is_avro_json  it is in Avro's own JSON encoding, and not as decode_avro prints it
  * @return STI_OK, STI_E_NO_MEMORY, or STI_E_INVALID_ARGUMENT with the field that does not fit */
-int encode_avro(const struct writer_schema *schema, const struct jnode *value, bool is_avro_json,
-                struct buffer *out, struct sti_err *err);
+[[nodiscard]] int encode_avro(const struct writer_schema *schema, const struct jnode *value,
+                              bool is_avro_json, struct buffer *out, struct sti_err *err);
 
 #endif /* STREAMIT_LIB_SERDE_DECODING_H */

@@ -14,7 +14,8 @@ struct encoding_path {
 };
 
 /* Set an error that names the current field. @return STI_E_INVALID_ARGUMENT */
-STI_PRINTF(2, 3) int encoding_refuse(const struct encoding_path *path, const char *format, ...);
+[[nodiscard]] STI_PRINTF(2, 3) int encoding_refuse(const struct encoding_path *path,
+                                                   const char *format, ...);
 
 static inline uint64_t encoding_zigzag(int64_t value)
 {

@@ -69,8 +69,8 @@ struct serde_schema {
  *               name. Without a valid text, a JSON Schema decodes, but refuses to encode.
  * @param out    returned, for serde_schema_unref
  * @return STI_OK, STI_E_INVALID_ARGUMENT @thread any */
-int serde_schema_new(const char *type, const json_t *texts, struct serde_schema **out,
-                     struct sti_err *err);
+[[nodiscard]] int serde_schema_new(const char *type, const json_t *texts, struct serde_schema **out,
+                                   struct sti_err *err);
 
 static inline struct serde_schema *serde_schema_ref(struct serde_schema *schema)
 {
@@ -101,15 +101,16 @@ struct serde_value {
  *                the header of serde_id_headers is appended here.
  * @return STI_OK, STI_E_NO_MEMORY, STI_E_INVALID_ARGUMENT with the field that does not fit,
  * STI_E_UNSUPPORTED if the schema lacks names */
-int serde_encode(const struct serde_schema *schema, const struct serde_value *value,
-                 struct buffer *out, struct buffer *header, struct sti_err *err);
+[[nodiscard]] int serde_encode(const struct serde_schema *schema, const struct serde_value *value,
+                               struct buffer *out, struct buffer *header, struct sti_err *err);
 /* Like serde_encode, for a text that a person has written: it replaces `value->json`. The text may
  * have a byte order mark, and a key that is a string needs no quotes. Bytes that begin with
  * `value->id` are encoded already: they are appended unchanged, if they fit the schema.
  * @param tree  for parsing; the caller keeps it for the next text, and ends with jtree_fini */
-int serde_encode_text(const struct serde_schema *schema, const struct serde_value *value,
-                      enum expression_subject part, const char *text, size_t len,
-                      struct jtree *tree, struct buffer *out, struct sti_err *err);
+[[nodiscard]] int serde_encode_text(const struct serde_schema *schema,
+                                    const struct serde_value *value, enum expression_subject part,
+                                    const char *text, size_t len, struct jtree *tree,
+                                    struct buffer *out, struct sti_err *err);
 
 /* ---- reader.c ---- */
 
@@ -224,7 +225,8 @@ void serde_reader_put_json(struct serde_reader *reader, const char *topic, int32
 /* Parse a filter, and add it to the list `*filter`, which is NULL at first, and is freed with
  * expression_free. A record must match all of them.
  * @return STI_OK, or STI_E_INVALID_ARGUMENT: "expected ... at position N, found ..." */
-int serde_filter_add(struct expression **filter, const char *text, struct sti_err *err);
+[[nodiscard]] int serde_filter_add(struct expression **filter, const char *text,
+                                   struct sti_err *err);
 /* After the last record, get a sentence for each condition that could not match, because no record
  * had its field, or some had it with a type that cannot be compared. */
 void serde_filter_review(const struct expression *filter,

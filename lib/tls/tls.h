@@ -50,14 +50,14 @@ struct tls_session;
  * @param out  NULL if TLS is off
  * @return STI_OK, STI_E_CONFIG (names the option and the file), STI_E_NO_MEMORY
  * @thread main */
-int tls_new(const struct sti_host *host, const struct tls_conf *conf, enum tls_port port,
-            struct tls **out, struct sti_err *err);
+[[nodiscard]] int tls_new(const struct sti_host *host, const struct tls_conf *conf,
+                          enum tls_port port, struct tls **out, struct sti_err *err);
 /* Start watching the files and reporting their expiry. @thread main */
 void tls_start(struct tls *tls);
 /* Read the files of `conf` now. After a failure the old options and files stay in use.
  * @return as tls_new
  * @thread main */
-int tls_reload(struct tls *tls, const struct tls_conf *conf, struct sti_err *err);
+[[nodiscard]] int tls_reload(struct tls *tls, const struct tls_conf *conf, struct sti_err *err);
 /* Stop watching the files, and wait for a running check. May be called again. @thread main */
 void tls_stop(struct tls *tls);
 /* Free the listener, after tls_stop and the last tls_session_free. */

@@ -71,9 +71,11 @@ const char *tls_text_read(const char *path, char **out);
 /* Read the files and compute their digest.
  * @param out  set also if a file could not be read
  * @return STI_OK, STI_E_CONFIG */
-int tls_files_read(const struct tls_conf *conf, struct tls_files **out, struct sti_err *err);
+[[nodiscard]] int tls_files_read(const struct tls_conf *conf, struct tls_files **out,
+                                 struct sti_err *err);
 /* Check the files and create their credentials. @return STI_OK, STI_E_CONFIG, STI_E_NO_MEMORY */
-int tls_files_parse(const struct tls *tls, struct tls_files *files, struct sti_err *err);
+[[nodiscard]] int tls_files_parse(const struct tls *tls, struct tls_files *files,
+                                  struct sti_err *err);
 /* Drop a reference; the last one wipes and frees the texts. NULL is ignored. */
 void tls_files_unref(struct tls_files *files);
 
@@ -94,7 +96,8 @@ void tls_holder_remove(struct tls *tls, struct tls_holder *holder);
 /* Read the file tls_crl, and verify it with the CA of `files`.
  * @param out  NULL if the option is not set
  * @return STI_OK, STI_E_CONFIG */
-int tls_crl_read(const struct tls_files *files, struct tls_crl **out, struct sti_err *err);
+[[nodiscard]] int tls_crl_read(const struct tls_files *files, struct tls_crl **out,
+                               struct sti_err *err);
 /* NULL is ignored. */
 void tls_crl_free(struct tls_crl *crl);
 /* Reload the file if it has changed. After a failure the old list stays in use.
@@ -116,7 +119,7 @@ struct tls_identity {
 };
 
 /* Check the option tls_node_names. @return STI_OK, STI_E_CONFIG */
-int tls_node_names_check(const struct tls_conf *conf, struct sti_err *err);
+[[nodiscard]] int tls_node_names_check(const struct tls_conf *conf, struct sti_err *err);
 /* Verify a chain for use on a port, and read its name. It may reorder all but chain[0].
  * @return NULL, or why it is refused: a constant text that continues "the certificate " */
 const char *tls_identify(const struct tls_files *files, enum tls_port port,

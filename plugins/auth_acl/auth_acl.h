@@ -139,8 +139,8 @@ struct acl_job {
 /* ---- state.c ---- */
 
 /* Replace all users and rules. @return STI_OK, STI_E_DATA_LOSS (a bad entry) */
-int acl_load(void *self, uint64_t version, const char *const *entries, uint32_t count,
-             struct sti_err *err);
+[[nodiscard]] int acl_load(void *self, uint64_t version, const char *const *entries, uint32_t count,
+                           struct sti_err *err);
 /* Lock a shard for a short read of shard->state. The caller unlocks shard->mu. */
 struct acl_shard *acl_lock(struct acl *acl);
 /* Return the current state with a reference, which the caller releases. */
@@ -185,46 +185,49 @@ bool acl_user_parse(char *const *fields, int count, struct acl_user *out);
 /* ---- scram.c ---- */
 
 /* The `exchange` function of struct sti_auth. @return STI_OK, STI_E_UNAUTHENTICATED */
-int acl_exchange(void *self, const struct sti_credentials *from, struct sti_exchange *exchange,
-                 struct sti_token *out, struct sti_err *err);
+[[nodiscard]] int acl_exchange(void *self, const struct sti_credentials *from,
+                               struct sti_exchange *exchange, struct sti_token *out,
+                               struct sti_err *err);
 
 /* ---- users.c ---- */
 
 /* Find a user. @return NULL if there is none */
 const struct acl_user *acl_user_find(const struct acl_state *state, const char *name);
 /* Validate a user name or a password. @return STI_OK, STI_E_INVALID_ARGUMENT */
-int acl_user_check(const char *name, struct sti_err *err);
-int acl_password_check(const struct acl_conf *conf, const char *password, struct sti_err *err);
+[[nodiscard]] int acl_user_check(const char *name, struct sti_err *err);
+[[nodiscard]] int acl_password_check(const struct acl_conf *conf, const char *password,
+                                     struct sti_err *err);
 /* Empty the cache of correct passwords. No login may run on another thread. */
 void acl_verified_free(struct acl *acl);
 /* Compute an HMAC with a prepared key. */
 void acl_sign(const struct hmac_sha256_ctx *key, const void *data, size_t len,
               uint8_t out[ACL_KEY_LEN]);
 /* Apply allow_plaintext. @return STI_OK, STI_E_UNAUTHENTICATED */
-int acl_plaintext_check(struct acl *acl, const struct sti_credentials *from, struct sti_err *err);
+[[nodiscard]] int acl_plaintext_check(struct acl *acl, const struct sti_credentials *from,
+                                      struct sti_err *err);
 /* Make a token for a user who has proved its identity. */
 void acl_token_issue(struct acl *acl, const struct acl_user *user, struct sti_token *out);
 /* The `login` and `authenticate` functions of struct sti_auth. @return STI_OK,
  * STI_E_UNAUTHENTICATED */
-int acl_login(void *self, const struct sti_credentials *from, struct sti_token *out,
-              struct sti_err *err);
-int acl_authenticate(void *self, const struct sti_credentials *from, char *principal,
-                     size_t principal_max, struct sti_err *err);
+[[nodiscard]] int acl_login(void *self, const struct sti_credentials *from, struct sti_token *out,
+                            struct sti_err *err);
+[[nodiscard]] int acl_authenticate(void *self, const struct sti_credentials *from, char *principal,
+                                   size_t principal_max, struct sti_err *err);
 /* Its functions `token_expiry`, `login_policy` and `has_user`. */
 int64_t acl_token_expiry(void *self, const struct sti_credentials *from);
-int acl_login_policy(void *self, const struct sti_credentials *from, struct sti_login_policy *out,
-                     struct sti_err *err);
+[[nodiscard]] int acl_login_policy(void *self, const struct sti_credentials *from,
+                                   struct sti_login_policy *out, struct sti_err *err);
 bool acl_has_user(void *self, const char *name);
 /* True if a principal has the type of an identity provider of this node. */
 bool acl_has_provider(const struct acl *acl, const char *principal);
 /* Refuse an unknown type, which is probably a typing error. @return STI_OK, STI_E_INVALID_ARGUMENT */
-int acl_type_check(const struct acl *acl, const char *principal, struct sti_err *err);
+[[nodiscard]] int acl_type_check(const struct acl *acl, const char *principal, struct sti_err *err);
 
 /* ---- hosts.c ---- */
 
 /* Parse the host of a rule. A host name is valid, but gives no address.
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
-int acl_host_parse(const char *host, struct acl_address *out, struct sti_err *err);
+[[nodiscard]] int acl_host_parse(const char *host, struct acl_address *out, struct sti_err *err);
 /* Return the address in the `peer` of a request, which may be NULL. */
 struct acl_address acl_peer_address(const char *peer);
 /* True if a rule that has a host applies to a client with this address. */
@@ -233,8 +236,8 @@ bool acl_host_applies(const struct acl_rule *rule, const struct acl_address *cli
 /* ---- rules.c ---- */
 
 /* Validate the principal of one client, or a rule. @return STI_OK, STI_E_INVALID_ARGUMENT */
-int acl_principal_check(const char *principal, struct sti_err *err);
-int acl_rule_check(const struct sti_acl *rule, struct sti_err *err);
+[[nodiscard]] int acl_principal_check(const char *principal, struct sti_err *err);
+[[nodiscard]] int acl_rule_check(const struct sti_acl *rule, struct sti_err *err);
 /* True if the resource of a valid rule has its operation. Kafka also stores the other rules. */
 bool acl_rule_fits_resource(const struct sti_acl *rule);
 /* True if STI_ACL_FULL would let a rule allow more. */
@@ -254,15 +257,15 @@ uint32_t acl_host_rule_count(const struct acl_state *state, const struct sti_acl
 /* True if a rule has this principal, with any host. */
 bool acl_has_rules(const struct acl_state *state, const char *principal);
 /* The `authorize` function of struct sti_auth. @return STI_OK, STI_E_PERMISSION_DENIED */
-int acl_authorize(void *self, const struct sti_request *request, int operation, int resource,
-                  const char *name, struct sti_err *err);
+[[nodiscard]] int acl_authorize(void *self, const struct sti_request *request, int operation,
+                                int resource, const char *name, struct sti_err *err);
 
 /* ---- effect.c ---- */
 
 /* Check that a valid rule would have an effect if it were added with this mark.
  * @return STI_OK, with a warning in `err` if it has none; STI_E_INVALID_ARGUMENT */
-int acl_effect_check(const struct acl_job *job, const struct sti_acl *rule, enum acl_mark mark,
-                     struct sti_err *err);
+[[nodiscard]] int acl_effect_check(const struct acl_job *job, const struct sti_acl *rule,
+                                   enum acl_mark mark, struct sti_err *err);
 /* Tell `streamit doctor` which rules have no effect. Call it after the rules or the options have
  * changed. */
 void acl_effects_advise(struct acl *acl);
@@ -272,17 +275,18 @@ void acl_effects_advise(struct acl *acl);
 /* The `manage` function of struct sti_auth.
  * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_NOT_FOUND, STI_E_ALREADY_EXISTS,
  * STI_E_PRECONDITION, STI_E_RESOURCE_EXHAUSTED, STI_E_UNSUPPORTED, STI_E_CONFIG */
-int acl_manage(void *self, const struct sti_access_command *command, struct sti_auth_change *change,
-               struct sti_err *err);
+[[nodiscard]] int acl_manage(void *self, const struct sti_access_command *command,
+                             struct sti_auth_change *change, struct sti_err *err);
 
 /* ---- superuser.c ---- */
 
 /* True if a principal or a plain user name is listed in `superusers`. */
 bool acl_is_superuser(const struct acl_conf *conf, const char *principal);
 /* Check that a superuser could log in with this configuration. @return STI_OK, STI_E_CONFIG */
-int acl_superuser_check(struct acl *acl, const struct acl_conf *conf, struct sti_err *err);
+[[nodiscard]] int acl_superuser_check(struct acl *acl, const struct acl_conf *conf,
+                                      struct sti_err *err);
 /* Create the first superuser from the password file, if missing. @return STI_OK, STI_E_CONFIG */
-int acl_bootstrap(const struct acl_job *job, struct sti_err *err);
+[[nodiscard]] int acl_bootstrap(const struct acl_job *job, struct sti_err *err);
 
 /* True if the principal is of this kind: ACL_USER or ACL_CERT. */
 static inline bool acl_is(const char *principal, const char *kind)

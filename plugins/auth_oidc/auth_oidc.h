@@ -124,7 +124,7 @@ unsigned oidc_algorithm_of(const json_t *value);
  * @param out  has one reference; NULL after an error
  * @return STI_OK, STI_E_NOT_FOUND (no usable key), STI_E_INVALID_ARGUMENT (not a key set, or too
  * many keys) */
-int oidc_keys_parse(const json_t *set, struct oidc_keys **out, struct sti_err *err);
+[[nodiscard]] int oidc_keys_parse(const json_t *set, struct oidc_keys **out, struct sti_err *err);
 /* Drop a reference. NULL is allowed. */
 void oidc_keys_unref(struct oidc_keys *keys);
 
@@ -134,11 +134,12 @@ void oidc_keys_unref(struct oidc_keys *keys);
 bool oidc_is_jwt(struct oidc_text text);
 /* Check the header and the claims, except whether `exp` has passed. Messages never quote the token.
  * @return STI_OK, STI_E_UNAUTHENTICATED */
-int oidc_token_parse(const struct oidc_conf *conf, struct oidc_text text, int64_t now_ms,
-                     struct oidc_token *out, struct sti_err *err);
+[[nodiscard]] int oidc_token_parse(const struct oidc_conf *conf, struct oidc_text text,
+                                   int64_t now_ms, struct oidc_token *out, struct sti_err *err);
 /* Check the signature, and set the fingerprint of the grant. `keys` may be NULL.
  * @return STI_OK, STI_E_UNAUTHENTICATED; STI_E_NOT_FOUND: a newer key set may have its key */
-int oidc_token_verify(struct oidc_token *token, const struct oidc_keys *keys, struct sti_err *err);
+[[nodiscard]] int oidc_token_verify(struct oidc_token *token, const struct oidc_keys *keys,
+                                    struct sti_err *err);
 
 /* ---- refresh.c ---- */
 
@@ -146,7 +147,7 @@ int oidc_token_verify(struct oidc_token *token, const struct oidc_keys *keys, st
 void oidc_keys_install(struct oidc *oidc, struct oidc_keys *keys);
 /* Check where the keys come from. This reads jwks_file, but contacts no server.
  * @return STI_OK, STI_E_CONFIG */
-int oidc_source_check(const struct oidc_conf *conf, struct sti_err *err);
+[[nodiscard]] int oidc_source_check(const struct oidc_conf *conf, struct sti_err *err);
 /* Install the keys of jwks_file, or else the stored ones. Before the worker starts. */
 void oidc_refresh_begin(struct oidc *oidc);
 /* Fetch the keys if that is due. @return milliseconds until the next call @thread worker */

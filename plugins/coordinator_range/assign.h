@@ -5,7 +5,7 @@
 #include "streamit/assignment.h"
 
 /* The `assign` function of struct sti_assignment. @return STI_OK, STI_E_NO_MEMORY */
-int crg_assign(void *self, const struct sti_assignment_input *input, uint32_t *assignees,
-               struct sti_err *err);
+[[nodiscard]] int crg_assign(void *self, const struct sti_assignment_input *input,
+                             uint32_t *assignees, struct sti_err *err);
 
 #endif /* STREAMIT_COORDINATOR_RANGE_ASSIGN_H */

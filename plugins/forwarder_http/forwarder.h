@@ -184,7 +184,7 @@ void hook_source_begins(struct hook_source *source);
 
 /* Make fwd->secrets match the options and their files. An error leaves it as it is.
  * @return STI_OK, STI_E_CONFIG */
-int hook_secrets_read(struct hook_forwarder *fwd, struct sti_err *err);
+[[nodiscard]] int hook_secrets_read(struct hook_forwarder *fwd, struct sti_err *err);
 /* The same for a running forwarder, which logs an error. */
 void hook_secrets_renew(struct hook_forwarder *fwd);
 struct hook_secrets *hook_secrets_ref(struct hook_secrets *secrets);
@@ -195,13 +195,14 @@ void hook_secrets_unref(struct hook_secrets *secrets);
 
 /* Publish the record that `source->refusal` names.
  * @return STI_OK: `published` follows with `tag`; STI_E_WOULD_BLOCK; or why it is not stored */
-int hook_dead_letter_publish(const struct hook_source *source, const struct sti_record *record,
-                             uint64_t tag, struct sti_err *err);
+[[nodiscard]] int hook_dead_letter_publish(const struct hook_source *source,
+                                           const struct sti_record *record, uint64_t tag,
+                                           struct sti_err *err);
 
 /* ---- decode.c ------------------------------------------------------------------------------- */
 
 /* Bind streamit.serde, and let it check the filter. @return STI_OK, STI_E_CONFIG */
-int hook_decode_start(struct hook_forwarder *fwd, struct sti_err *err);
+[[nodiscard]] int hook_decode_start(struct hook_forwarder *fwd, struct sti_err *err);
 /* Cancel the calls, and wait for them. After the last step. */
 void hook_decode_stop(struct hook_forwarder *fwd);
 /* True if a record must pass through streamit.serde. */
@@ -217,7 +218,7 @@ void hook_decode_report(struct hook_forwarder *fwd);
 /* ---- sender.c ------------------------------------------------------------------------------- */
 
 /* Start the threads, which send the requests of each slot that is SENDING, one after the other. */
-int hook_sender_start(struct hook_forwarder *fwd, struct sti_err *err);
+[[nodiscard]] int hook_sender_start(struct hook_forwarder *fwd, struct sti_err *err);
 /* End the threads and their connections. After the last step. */
 void hook_sender_stop(struct hook_forwarder *fwd);
 /* Let one look at its slots again. */

@@ -34,7 +34,8 @@ struct hook_target {
 
 /* Check the options, and fill a zeroed target. Call hook_target_fini also after an error.
  * @return STI_OK; STI_E_CONFIG, with a message that has no secret */
-int hook_target_init(struct hook_target *target, const struct hook_conf *conf, struct sti_err *err);
+[[nodiscard]] int hook_target_init(struct hook_target *target, const struct hook_conf *conf,
+                                   struct sti_err *err);
 void hook_target_fini(struct hook_target *target);
 
 /* True if the name of a header is `wanted`, in any case. */

@@ -248,7 +248,8 @@ void fwd_sources_resume(struct forwarder *fwd);
 
 /* Give a link a producer. It begins to connect, and never waits for that.
  * @return STI_OK; STI_E_CONFIG, for example if a certificate cannot be read */
-int fwd_producer_open(struct forwarder *fwd, struct fwd_link *link, struct sti_err *err);
+[[nodiscard]] int fwd_producer_open(struct forwarder *fwd, struct fwd_link *link,
+                                    struct sti_err *err);
 /* Take the producer from a link, and destroy it on another thread. No source may have its flights. */
 void fwd_producer_retire(struct forwarder *fwd, struct fwd_link *link);
 /* Free the retired producers that are destroyed. @return the number of the others */
@@ -288,8 +289,9 @@ struct rd_kafka_conf_s;
 
 /* Build librdkafka's configuration. The caller destroys it. Any thread.
  * @return STI_OK, STI_E_CONFIG */
-int fwd_properties_build(const struct fwd_conf *conf, uint32_t batch_bytes, bool is_single,
-                         struct rd_kafka_conf_s **out, struct sti_err *err);
+[[nodiscard]] int fwd_properties_build(const struct fwd_conf *conf, uint32_t batch_bytes,
+                                       bool is_single, struct rd_kafka_conf_s **out,
+                                       struct sti_err *err);
 
 /* ---- report.c ------------------------------------------------------------------------------- */
 

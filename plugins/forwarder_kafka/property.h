@@ -15,10 +15,10 @@
 #include "streamit/status.h"
 
 /* @return STI_OK; STI_E_CONFIG if librdkafka does not know the key */
-int fwd_property_check_key(const char *key, struct sti_err *err);
+[[nodiscard]] int fwd_property_check_key(const char *key, struct sti_err *err);
 /* Set a property. The caller adds the number of the line to an error.
  * @return STI_OK, STI_E_CONFIG */
-int fwd_property_set(rd_kafka_conf_t *conf, const char *key, const char *value,
-                     struct sti_err *err);
+[[nodiscard]] int fwd_property_set(rd_kafka_conf_t *conf, const char *key, const char *value,
+                                   struct sti_err *err);
 
 #endif /* FORWARDER_PROPERTY_H */

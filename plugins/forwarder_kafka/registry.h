@@ -34,18 +34,19 @@ struct fwd_registry {
 };
 
 /* @return STI_OK, STI_E_CONFIG */
-int fwd_registry_check_url(const char *url, struct sti_err *err);
+[[nodiscard]] int fwd_registry_check_url(const char *url, struct sti_err *err);
 /* Begin a call.
  * @param schema  the body of the requests; borrowed. NULL: `subject` is an ID, and the call only asks
  *                which subjects have it
  * @return STI_OK, STI_E_NO_MEMORY */
-int fwd_registry_begin(struct fwd_registry *registry, const char *subject, const json_t *schema,
-                       struct sti_err *err);
+[[nodiscard]] int fwd_registry_begin(struct fwd_registry *registry, const char *subject,
+                                     const json_t *schema, struct sti_err *err);
 /* Let the call go on. With any other result than STI_E_WOULD_BLOCK, it has ended.
  * @param answer  returned with STI_OK, and the caller's: {"id", "version"} and perhaps "guid", or the
  *                array of subjects
  * @return STI_OK, STI_E_WOULD_BLOCK, STI_E_UNAVAILABLE */
-int fwd_registry_poll(struct fwd_registry *registry, json_t **answer, struct sti_err *err);
+[[nodiscard]] int fwd_registry_poll(struct fwd_registry *registry, json_t **answer,
+                                    struct sti_err *err);
 /* End the call, if there is one. */
 void fwd_registry_cancel(struct fwd_registry *registry);
 

@@ -35,9 +35,9 @@ void fwd_trials_fini(struct fwd_trials *trials);
  * @param epoch  of the record
  * @param fits   out: for the key and for the value
  * @return STI_OK; STI_E_WOULD_BLOCK; or why the trial has failed, which is repeated after a while */
-int fwd_trial_run(struct fwd_trials *trials, struct fwd_trial **trial, const char *topic,
-                  const struct sti_record *record, int32_t epoch, bool fits[2],
-                  struct sti_err *err);
+[[nodiscard]] int fwd_trial_run(struct fwd_trials *trials, struct fwd_trial **trial,
+                                const char *topic, const struct sti_record *record, int32_t epoch,
+                                bool fits[2], struct sti_err *err);
 /* NULL is allowed. The trial may still run. */
 void fwd_trial_release(struct fwd_trial *trial);
 

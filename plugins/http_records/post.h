@@ -120,7 +120,8 @@ void records_encode_cancel(struct records_post *post);
 /* Check that a text is one JSON value, with no white space after it.
  * @param value  out: the text without the white space before it
  * @return STI_OK; STI_E_INVALID_ARGUMENT, with the position in the message */
-int records_json_check(struct records_span text, struct records_span *value, struct sti_err *err);
+[[nodiscard]] int records_json_check(struct records_span text, struct records_span *value,
+                                     struct sti_err *err);
 
 /* These copy a value that was scanned. `out` has room for all of it. They return the new length. */
 

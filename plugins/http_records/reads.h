@@ -94,8 +94,9 @@ struct records_claim {
  * @param input      its topic, partition, filter, batches, from, to and rows_max are read
  * @param is_shared  the client may read all schemas of these records, so any equal piece will do
  * @return STI_OK; STI_E_THROTTLED, STI_E_NO_MEMORY, or an error of sti_serde.decode */
-int records_piece_claim(struct records_claim *claim, const struct sti_serde_decode *input,
-                        bool is_shared, struct sti_err *err);
+[[nodiscard]] int records_piece_claim(struct records_claim *claim,
+                                      const struct sti_serde_decode *input, bool is_shared,
+                                      struct sti_err *err);
 /* End a claim, if it has a piece. */
 void records_piece_release(struct records_claim *claim);
 bool records_piece_is_done(struct records_piece *piece);

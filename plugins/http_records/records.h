@@ -91,7 +91,7 @@ void records_published(const struct sti_http_request *request, uint64_t tag, int
 void records_produce_continue(const struct sti_http_request *request);
 void records_produce_closed(const struct sti_http_request *request);
 /* Check the option `headers`. @return STI_OK; STI_E_CONFIG */
-int records_fields_check(const struct records_conf *conf, struct sti_err *err);
+[[nodiscard]] int records_fields_check(const struct records_conf *conf, struct sti_err *err);
 
 /* @param partition  that of the path, or STI_PARTITION_ALL if it has none */
 void records_read(const struct sti_http_request *request, int32_t partition);

@@ -35,20 +35,21 @@ void localmeta_engine_free(void *self);
 
 /* Restore the state machine from the folder, and start to accept proposals.
  * @return STI_E_PRECONDITION (it was opened before), or as localmeta_store_open */
-int localmeta_engine_open(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ctx,
-                          struct sti_err *err);
+[[nodiscard]] int localmeta_engine_open(void *self, const struct sti_metadata_fsm *fsm,
+                                        void *fsm_ctx, struct sti_err *err);
 /* Queue a proposal. Its `done` runs only after STI_OK.
  * @return STI_OK, STI_E_INVALID_ARGUMENT (empty command), STI_E_MESSAGE_TOO_LARGE,
  * STI_E_UNAVAILABLE (not open, or broken), STI_E_THROTTLED (proposals_max) */
-int localmeta_engine_propose(void *self, struct sti_proposal *proposal, struct sti_err *err);
+[[nodiscard]] int localmeta_engine_propose(void *self, struct sti_proposal *proposal,
+                                           struct sti_err *err);
 /* True while the engine is open. `term` and `leader_id` may be NULL. */
 bool localmeta_engine_is_leader(void *self, uint64_t *term, int32_t *leader_id);
 /* Store a note. @return as metalog_note_write */
-int localmeta_engine_note_put(void *self, const char *name, const void *data, size_t len,
-                              struct sti_err *err);
+[[nodiscard]] int localmeta_engine_note_put(void *self, const char *name, const void *data,
+                                            size_t len, struct sti_err *err);
 /* Read a note. @return as metalog_note_read */
-int localmeta_engine_note_get(void *self, const char *name, void **data, size_t *len,
-                              struct sti_err *err);
+[[nodiscard]] int localmeta_engine_note_get(void *self, const char *name, void **data, size_t *len,
+                                            struct sti_err *err);
 /* Finish the queued proposals, and close. Waits for the strand: never call it on the executor. */
 void localmeta_engine_close(void *self);
 

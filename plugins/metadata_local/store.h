@@ -39,19 +39,22 @@ struct localmeta_store {
  * failure, the store is closed.
  * @return STI_OK, STI_E_DATA_LOSS (with file and position), STI_E_UNSUPPORTED (format version),
  * STI_E_IN_USE, an I/O status (log.h), an error of fsm->restore or fsm->apply */
-int localmeta_store_open(struct localmeta_store *store, const char *data_dir, const char *instance,
-                         uint64_t reserve_bytes, const struct sti_metadata_fsm *fsm, void *fsm_ctx,
-                         struct sti_err *err);
+[[nodiscard]] int localmeta_store_open(struct localmeta_store *store, const char *data_dir,
+                                       const char *instance, uint64_t reserve_bytes,
+                                       const struct sti_metadata_fsm *fsm, void *fsm_ctx,
+                                       struct sti_err *err);
 /* Create the first log of a store that `needs_log`, before the first command. This takes several
  * syncs, and is separate from open so that it does not delay startup. It may be retried.
  * @param uncertain  out: as metalog_log_create
  * @return STI_OK, an I/O status */
-int localmeta_store_create_log(struct localmeta_store *store, bool *uncertain, struct sti_err *err);
+[[nodiscard]] int localmeta_store_create_log(struct localmeta_store *store, bool *uncertain,
+                                             struct sti_err *err);
 /* Store a snapshot, start a new log, and delete obsolete files. After a failure, the current log
  * stays in use.
  * @param uncertain  out: as metalog_log_create
  * @return STI_OK, an I/O status, an error of fsm->snapshot */
-int localmeta_store_snapshot(struct localmeta_store *store, bool *uncertain, struct sti_err *err);
+[[nodiscard]] int localmeta_store_snapshot(struct localmeta_store *store, bool *uncertain,
+                                           struct sti_err *err);
 /* Close the store. It may be closed already. */
 void localmeta_store_close(struct localmeta_store *store);
 

@@ -281,15 +281,15 @@ void quorum_work_end(struct quorum *quorum);
 void quorum_run_due_work(struct quorum *quorum);
 /* Start C-Raft from `quorum->stored`. During open, this runs on the calling thread.
  * @return STI_OK, STI_E_NO_MEMORY, STI_E_DATA_LOSS, STI_E_UNSUPPORTED, an error of fsm->restore */
-int quorum_start_raft(struct quorum *quorum, struct sti_err *err);
+[[nodiscard]] int quorum_start_raft(struct quorum *quorum, struct sti_err *err);
 /* Open the Raft log in the folder of the instance, and fill `quorum->found`.
  * @return as quorum_log_open */
-int quorum_open_raft_log(struct quorum *quorum, struct sti_err *err);
+[[nodiscard]] int quorum_open_raft_log(struct quorum *quorum, struct sti_err *err);
 /* True if C-Raft is in the leader state. */
 bool quorum_leads(struct quorum *quorum);
 /* Append an entry to the Raft log. Takes ownership of the bytes, also after a failure.
  * @return STI_OK, STI_E_NOT_CONTROLLER, STI_E_UNAVAILABLE */
-int quorum_append(struct quorum *quorum, struct buffer *entry);
+[[nodiscard]] int quorum_append(struct quorum *quorum, struct buffer *entry);
 /* Allocate an instance and register its metrics. */
 struct quorum *quorum_new(const struct sti_host *host, const struct quorum_conf *conf);
 /* Free an instance that is not open. */
@@ -298,7 +298,8 @@ void quorum_free(void *self);
  * three are slots of struct sti_metadata, and run on the calling thread.
  * @return STI_E_PRECONDITION (opened before), or as quorum_recover, quorum_start_raft,
  * host->cluster_join and the peer plugin's `info` and `serve` */
-int quorum_open(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ctx, struct sti_err *err);
+[[nodiscard]] int quorum_open(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ctx,
+                              struct sti_err *err);
 /* Fail all proposals, and close. Exits with status 1 if the disk hangs for 10 s. */
 void quorum_close(void *self);
 /* Start to transfer leadership to another voter, if this node leads. */
@@ -306,7 +307,7 @@ void quorum_resign(void *self);
 /* Start to remove a node from the cluster.
  * @return STI_OK, STI_E_NOT_CONTROLLER, STI_E_NOT_FOUND, STI_E_PRECONDITION (the node leads, or
  * fewer than two voters would remain) */
-int quorum_remove(void *self, int32_t node_id, struct sti_err *err);
+[[nodiscard]] int quorum_remove(void *self, int32_t node_id, struct sti_err *err);
 
 /* ---- fsm.c ----------------------------------------------------------------------------------- */
 /* Fill `quorum->raft_fsm` with the callbacks for C-Raft. */
@@ -345,7 +346,7 @@ struct quorum_call *quorum_call_of(struct quorum_event *event);
 /* Send a Raft message, in parts if it is large. It is dropped if the member is not connected. */
 void quorum_send(void *ctx, raft_id to, const struct buffer *message);
 /* Register the peer service "raft". @return as the peer plugin's `serve` */
-int quorum_serve(struct quorum *quorum, struct sti_err *err);
+[[nodiscard]] int quorum_serve(struct quorum *quorum, struct sti_err *err);
 
 /* ---- bootstrap.c ----------------------------------------------------------------------------- */
 /* Begin to wait for the call of a cluster. Runs during open, just before quorum_serve. */
@@ -360,7 +361,8 @@ bool quorum_has_leader(struct quorum *quorum);
 void quorum_bootstrap_step(struct quorum *quorum, uint64_t now_us);
 /* Create the Raft log of a new cluster that has only this node. Runs during open.
  * @return as quorum_log_begin and host->cluster_join */
-int quorum_bootstrap_single(struct quorum *quorum, const char *cluster_id, struct sti_err *err);
+[[nodiscard]] int quorum_bootstrap_single(struct quorum *quorum, const char *cluster_id,
+                                          struct sti_err *err);
 
 /* Return a random Raft id from 1 to 2^63 - 1. */
 uint64_t quorum_new_raft_id(const struct sti_host *host);
@@ -369,7 +371,7 @@ uint64_t quorum_new_raft_id(const struct sti_host *host);
 /* Complete what `streamit cluster init` or `recover` has prepared. Runs during open.
  * @return STI_E_PRECONDITION (the preparation is incomplete or pointless), or as
  * quorum_log_open */
-int quorum_recover(struct quorum *quorum, struct sti_err *err);
+[[nodiscard]] int quorum_recover(struct quorum *quorum, struct sti_err *err);
 
 /* ---- restored.c ------------------------------------------------------------------------------ */
 /* Find out whether this member was restored from a copy. Runs during open, after
@@ -418,7 +420,7 @@ void quorum_transfer(struct quorum *quorum);
  * @return STI_OK, STI_E_INVALID_ARGUMENT (empty command), STI_E_MESSAGE_TOO_LARGE,
  * STI_E_UNAVAILABLE (not open), STI_E_THROTTLED (proposals_max)
  * @thread any */
-int quorum_propose(void *self, struct sti_proposal *proposal, struct sti_err *err);
+[[nodiscard]] int quorum_propose(void *self, struct sti_proposal *proposal, struct sti_err *err);
 /* Propose an item of the plugin itself. QUORUM_LEAVE is retried until it is applied. A failure of
  * another item is not reported; callers propose again. */
 void quorum_propose_internal(struct quorum *quorum, enum quorum_item_kind kind, const void *data,
@@ -439,7 +441,7 @@ void quorum_proposals_fail_all(struct quorum *quorum);
 /* On the leader, append a group of proposals from any node, without its duplicates.
  * @return STI_OK, STI_E_UNSUPPORTED (header), STI_E_INVALID_ARGUMENT (items), STI_E_NOT_CONTROLLER,
  * STI_E_DISK_FULL, STI_E_UNAVAILABLE */
-int quorum_proposals_accept(struct quorum *quorum, struct cursor *in);
+[[nodiscard]] int quorum_proposals_accept(struct quorum *quorum, struct cursor *in);
 
 /* Write the header of an entry. `count` items must follow. */
 void quorum_entry_put(struct buffer *out, uint64_t term, uint64_t session, uint32_t count);

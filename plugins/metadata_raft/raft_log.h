@@ -87,30 +87,32 @@ struct quorum_log {
 /* Open or create the folder, and read its state into `stored`.
  * @return STI_OK, STI_E_DATA_LOSS (with file and position), STI_E_UNSUPPORTED (format version),
  * STI_E_IN_USE, an I/O status (lib/metadata_log/log.h) */
-int quorum_log_open(struct quorum_log *raft_log, const char *data_dir, const char *instance,
-                    uint64_t reserve_bytes, struct quorum_stored *stored, struct sti_err *err);
+[[nodiscard]] int quorum_log_open(struct quorum_log *raft_log, const char *data_dir,
+                                  const char *instance, uint64_t reserve_bytes,
+                                  struct quorum_stored *stored, struct sti_err *err);
 /* Record that this node is a member of a cluster, atomically with `records`.
  * @param keep_entries  false: discard the entries that the Raft log has
  * @param stored  updated to what quorum_log_open would read now
  * @return as quorum_log_write */
-int quorum_log_begin(struct quorum_log *raft_log, const char *cluster_id, uint64_t raft_id,
-                     bool keep_entries, struct quorum_records *records,
-                     struct quorum_stored *stored, bool *uncertain, struct sti_err *err);
+[[nodiscard]] int quorum_log_begin(struct quorum_log *raft_log, const char *cluster_id,
+                                   uint64_t raft_id, bool keep_entries,
+                                   struct quorum_records *records, struct quorum_stored *stored,
+                                   bool *uncertain, struct sti_err *err);
 /* Make records durable. After STI_E_DISK_FULL, the call may be repeated with the same records.
  * @param uncertain  out: no write is allowed until a restart has read the log
  * @return STI_OK, STI_E_MESSAGE_TOO_LARGE (a record exceeds a frame), an I/O status */
-int quorum_log_write(struct quorum_log *raft_log, struct quorum_records *records, bool *uncertain,
-                     struct sti_err *err);
+[[nodiscard]] int quorum_log_write(struct quorum_log *raft_log, struct quorum_records *records,
+                                   bool *uncertain, struct sti_err *err);
 /* Store a snapshot, start a new log file, and delete obsolete files.
  * @param keep  the first entry to keep; 0: none, because a leader's snapshot replaces the log
  * @return an error of `fill`, or as quorum_log_write */
-int quorum_log_snapshot(struct quorum_log *raft_log, uint64_t index, uint64_t keep,
-                        metalog_fill_fn *fill, void *fill_ctx, bool *uncertain,
-                        struct sti_err *err);
+[[nodiscard]] int quorum_log_snapshot(struct quorum_log *raft_log, uint64_t index, uint64_t keep,
+                                      metalog_fill_fn *fill, void *fill_ctx, bool *uncertain,
+                                      struct sti_err *err);
 /* Read the newest snapshot. The caller frees `*file`, which is NULL if there is no snapshot.
  * @return as metalog_snapshot_read */
-int quorum_log_read_snapshot(const struct quorum_log *raft_log, uint64_t *index, uint8_t **file,
-                             uint64_t *len, struct sti_err *err);
+[[nodiscard]] int quorum_log_read_snapshot(const struct quorum_log *raft_log, uint64_t *index,
+                                           uint8_t **file, uint64_t *len, struct sti_err *err);
 /* Close the Raft log. It may be closed already. */
 void quorum_log_close(struct quorum_log *raft_log);
 

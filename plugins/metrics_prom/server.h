@@ -32,9 +32,9 @@ struct console;
  * @param tls  NULL: plain connections only; else TLS only. It outlives the server
  * @return STI_OK, an error of sti_host.listen, STI_E_NO_MEMORY, STI_E_RESOURCE_EXHAUSTED (no
  *         thread) */
-int prom_server_start(struct prom_server **out, const struct sti_host *host,
-                      const struct prom_conf *conf, struct console *console, struct tls *tls,
-                      struct sti_err *err);
+[[nodiscard]] int prom_server_start(struct prom_server **out, const struct sti_host *host,
+                                    const struct prom_conf *conf, struct console *console,
+                                    struct tls *tls, struct sti_err *err);
 /* The port that it listens on. */
 uint16_t prom_server_port(const struct prom_server *server);
 /* Leave new connections to another instance, and wait until the requests in progress are

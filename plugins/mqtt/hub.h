@@ -258,9 +258,9 @@ struct hub *mqtt_hub_new(const struct sti_host *host, const struct sti_binding *
                          const struct mapping *mapping, struct store *store,
                          struct hub_limits limits);
 /* Have the topic of the sessions claimed, and read it if it exists. */
-int mqtt_hub_start(struct hub *hub, struct sti_err *err);
+[[nodiscard]] int mqtt_hub_start(struct hub *hub, struct sti_err *err);
 /* All subscribers must be gone. @return STI_OK; STI_E_TIMED_OUT: call again */
-int mqtt_hub_free(struct hub *hub, uint32_t deadline_ms, struct sti_err *err);
+[[nodiscard]] int mqtt_hub_free(struct hub *hub, uint32_t deadline_ms, struct sti_err *err);
 
 /* Have the strand make a step. Any thread, with or without the lock. */
 void mqtt_hub_post(struct hub *hub);
@@ -289,7 +289,7 @@ void mqtt_filter_free(struct filter *filter);
 /* Watch the topics of a new filter from now on, and sync their lanes.
  * @param number  from hub.clock, and the same in each call for one SUBSCRIBE
  * @return STI_OK; STI_E_WOULD_BLOCK: call again; STI_E_UNAVAILABLE */
-int mqtt_filter_sync(struct filter *filter, uint64_t number);
+[[nodiscard]] int mqtt_filter_sync(struct filter *filter, uint64_t number);
 /* Watch exactly the topics of the filters. One that was created after `known_index` is read from its
  * beginning, and an older one from `since_ms`, or with 0 from now on. */
 void mqtt_watches_update(struct subscriber *subscriber, uint64_t known_index, int64_t since_ms);

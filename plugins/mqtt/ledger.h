@@ -76,7 +76,7 @@ extern const struct sti_gateway_callbacks mqtt_ledger_callbacks;
 
 void mqtt_ledger_init(struct hub *hub, uint64_t bytes_max);
 /* Have the topic claimed if it exists. */
-int mqtt_ledger_reserve(struct hub *hub, struct sti_err *err);
+[[nodiscard]] int mqtt_ledger_reserve(struct hub *hub, struct sti_err *err);
 /* Wait for the writes, but at most this long. */
 void mqtt_ledger_drain(struct hub *hub, uint32_t deadline_ms);
 void mqtt_ledger_fini(struct hub *hub);

@@ -45,7 +45,7 @@ struct bytes mqtt_filter_prefix(struct bytes filter);
 bool mqtt_is_state_of_bridge(struct bytes text);
 
 /* Check the options. @return STI_OK, STI_E_CONFIG */
-int mqtt_mapping_check(const struct mapping *mapping, struct sti_err *err);
+[[nodiscard]] int mqtt_mapping_check(const struct mapping *mapping, struct sti_err *err);
 
 /* A number that differs between mappings. Sessions store it. */
 uint64_t mqtt_mapping_hash(const struct mapping *mapping);

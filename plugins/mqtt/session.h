@@ -244,8 +244,8 @@ void mqtt_handle_puback(struct session *session, struct reader body);
 void mqtt_deliver_turn(struct session *session);
 /* Send one message. @locks the hub's
  * @return STI_OK; STI_E_WOULD_BLOCK: a `woken` follows; another error: the client does not get it */
-int mqtt_deliver(struct session *session, const char *topic, const struct payload *payload,
-                 struct parcel *parcel);
+[[nodiscard]] int mqtt_deliver(struct session *session, const char *topic,
+                               const struct payload *payload, struct parcel *parcel);
 /* Take a parcel that is in no queue: keep it until its PUBACK if it was sent with QoS 1, or else
  * free it. @locks the hub's */
 void mqtt_deliver_end(struct subscriber *subscriber, struct parcel *parcel);

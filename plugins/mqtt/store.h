@@ -51,12 +51,12 @@ struct store_request {
 struct store *mqtt_store_new(const struct sti_host *host, const struct sti_binding *gateway,
                              uint64_t bytes_max);
 /* Have the topic claimed and read if it exists, without a request. The store must have a gateway. */
-int mqtt_store_reserve(struct store *store, struct sti_err *err);
+[[nodiscard]] int mqtt_store_reserve(struct store *store, struct sti_err *err);
 /* Wait for the submitted requests, but at most this long. */
 void mqtt_store_drain(struct store *store, uint32_t deadline_ms);
 /* Stop and free the store. All requests must have been released.
  * @return STI_OK; STI_E_TIMED_OUT: call again */
-int mqtt_store_free(struct store *store, uint32_t deadline_ms, struct sti_err *err);
+[[nodiscard]] int mqtt_store_free(struct store *store, uint32_t deadline_ms, struct sti_err *err);
 
 /* Make a request. A write copies a message as it goes to its own topic.
  * @param conn  NULL: nobody is woken. The request must be released all the same
@@ -69,7 +69,8 @@ struct store_request *mqtt_store_sync_new(const struct sti_connection *conn);
  * can still take its room.
  * @param needs_room  also check the memory for retained messages
  * @return STI_OK; STI_E_THROTTLED (too many wait), STI_E_RESOURCE_EXHAUSTED */
-int mqtt_store_check(struct store *store, struct store_request *write, bool needs_room);
+[[nodiscard]] int mqtt_store_check(struct store *store, struct store_request *write,
+                                   bool needs_room);
 /* Queue a request. Writes take effect in this order. If too many wait, one that was not checked is
  * done at once. */
 void mqtt_store_submit(struct store *store, struct store_request *request);

@@ -13,6 +13,6 @@ struct ofo_folder {
 /* Run a job. It blocks for as long as the file system does.
  * @return the status for object_job_finish
  * @thread any of the plugin's own, several at once */
-int ofo_run(struct ofo_folder *folder, struct object_job *job, struct sti_err *err);
+[[nodiscard]] int ofo_run(struct ofo_folder *folder, struct object_job *job, struct sti_err *err);
 
 #endif /* STREAMIT_OBJECTS_FOLDER_FILES_H */

@@ -25,6 +25,7 @@ struct s3_address {
 
 /* Check all options except the credentials. It does not contact the server.
  * @return STI_OK; STI_E_CONFIG, with the name of the option */
-int s3_address_init(struct s3_address *address, const struct s3_conf *conf, struct sti_err *err);
+[[nodiscard]] int s3_address_init(struct s3_address *address, const struct s3_conf *conf,
+                                  struct sti_err *err);
 
 #endif /* STREAMIT_OBJECTS_S3_ADDRESS_H */

@@ -12,10 +12,11 @@ struct s3_credentials {
 
 /* Read a file. No message quotes its content. After an error `out` is zero.
  * @return STI_OK; STI_E_CONFIG */
-int s3_credentials_read(const char *path, struct s3_credentials *out, struct sti_err *err);
+[[nodiscard]] int s3_credentials_read(const char *path, struct s3_credentials *out,
+                                      struct sti_err *err);
 /* Read AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN. No message quotes them.
  * @return STI_OK; STI_E_CONFIG */
-int s3_credentials_from_environment(struct s3_credentials *out, struct sti_err *err);
+[[nodiscard]] int s3_credentials_from_environment(struct s3_credentials *out, struct sti_err *err);
 
 /* Set a field of the credentials. @return what is wrong with the value, or NULL */
 const char *s3_value_copy(char *to, size_t size, const char *value);

@@ -33,14 +33,16 @@ struct s3_provider {
 
 /* Check the options, the AWS_* variables and the token file of a source other than S3_STATIC. It
  * does not contact the endpoint. `provider` must be zero. @return STI_OK; STI_E_CONFIG */
-int s3_provider_init(struct s3_provider *provider, const struct s3_conf *conf, struct sti_err *err);
+[[nodiscard]] int s3_provider_init(struct s3_provider *provider, const struct s3_conf *conf,
+                                   struct sti_err *err);
 /* Add the first request of a fetch to `multi`.
  * @return STI_OK; STI_E_CONFIG (the token file); STI_E_NO_MEMORY */
-int s3_provider_begin(struct s3_provider *provider, CURLM *multi, struct sti_err *err);
+[[nodiscard]] int s3_provider_begin(struct s3_provider *provider, CURLM *multi,
+                                    struct sti_err *err);
 /* The transfer of fetch.curl has ended with `code`. Add the next request, or set the results.
  * No message quotes the response. @return STI_OK; STI_E_UNAVAILABLE; STI_E_NO_MEMORY */
-int s3_provider_next(struct s3_provider *provider, CURLM *multi, CURLcode code,
-                     struct sti_err *err);
+[[nodiscard]] int s3_provider_next(struct s3_provider *provider, CURLM *multi, CURLcode code,
+                                   struct sti_err *err);
 /* Free a fetch that is complete, has failed or still runs. Without a fetch it does nothing. */
 void s3_provider_end(struct s3_provider *provider, CURLM *multi);
 

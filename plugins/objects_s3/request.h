@@ -52,7 +52,7 @@ struct s3_request {
 
 /* Create request->curl, whose CURLOPT_PRIVATE is the request. Close it also after an error.
  * @return STI_OK; STI_E_NO_MEMORY, in request->err */
-int s3_request_open(struct s3_request *request);
+[[nodiscard]] int s3_request_open(struct s3_request *request);
 /* Interpret the end of the transfer. For a list this visits the objects of the page.
  * @return the status for object_job_finish; an error is in request->err */
 int s3_request_result(struct s3_request *request, CURLcode code);

@@ -104,7 +104,8 @@ void simpeer_trace_event(struct simpeer_network *network, uint64_t now_us, const
 void simpeer_node_unlist(struct simpeer_node *node);
 /* The slots of struct sti_peer_sim. Only simpeer_cut fails, with STI_E_RESOURCE_EXHAUSTED. */
 void simpeer_weather(void *self, const struct sti_peer_sim_weather *weather);
-int simpeer_cut(void *self, const char *from, const char *to, bool both_ways, struct sti_err *err);
+[[nodiscard]] int simpeer_cut(void *self, const char *from, const char *to, bool both_ways,
+                              struct sti_err *err);
 void simpeer_heal(void *self, const char *from, const char *to, bool both_ways);
 void simpeer_trace(void *self, struct sti_peer_sim_trace *out);
 void simpeer_die(void *self);

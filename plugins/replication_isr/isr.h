@@ -321,8 +321,8 @@ void isr_task_ended(struct isr *isr);
 
 /* ---- partition.c ----------------------------------------------------------------------------- */
 /* Open a partition, and apply its first role. @return STI_OK, STI_E_NO_MEMORY */
-int isr_open(void *self, const struct sti_replication_open *args,
-             struct sti_replication_partition **out, struct sti_err *err);
+[[nodiscard]] int isr_open(void *self, const struct sti_replication_open *args,
+                           struct sti_replication_partition **out, struct sti_err *err);
 /* Apply a new role: lead, follow, or neither. */
 void isr_role(struct sti_replication_partition *opaque, const struct sti_replication_role *role);
 /* Record new ends of the local log. Ends of an older generation are ignored. */
@@ -360,9 +360,9 @@ void isr_lead_progress(struct isr_partition *part, struct isr_deferred *deferred
  * @return STI_OK, STI_E_NOT_LEADER, STI_E_STALE_EPOCH, STI_E_UNKNOWN_EPOCH, STI_E_PRECONDITION (not
  * a replica, an old session, an overtaken position, or one that needs validation)
  * @locks part->mu held */
-int isr_lead_position(struct isr_partition *part, struct isr_responder *responder, uint64_t session,
-                      const struct isr_position *position, int64_t log_start,
-                      struct isr_deferred *deferred);
+[[nodiscard]] int isr_lead_position(struct isr_partition *part, struct isr_responder *responder,
+                                    uint64_t session, const struct isr_position *position,
+                                    int64_t log_start, struct isr_deferred *deferred);
 /* Return the record of the follower on `node`, or NULL. @locks part->mu held */
 struct isr_replica *isr_replica_of(const struct isr_partition *part, int32_t node);
 /* Return the end of a follower that counts for the high watermark, or -1. @locks part->mu held */
@@ -460,8 +460,8 @@ uint64_t isr_serve_until(struct sti_replication_partition *opaque, uint32_t gene
 /* ---- range_fetch.c: ranges of a leader's log, for verification and refetch ------------------- */
 /* The slot `fetch_part`. op->done runs only after STI_OK.
  * @return STI_OK, STI_E_NO_MEMORY, STI_E_UNAVAILABLE (the call could not be sent; retry later) */
-int isr_fetch_range(struct sti_replication_partition *opaque, int32_t leader, int32_t leader_epoch,
-                    struct sti_replica_part *op);
+[[nodiscard]] int isr_fetch_range(struct sti_replication_partition *opaque, int32_t leader,
+                                  int32_t leader_epoch, struct sti_replica_part *op);
 /* Handle a range request on the leader. */
 void isr_range_handle(struct isr *isr, struct sti_peer_incoming *incoming);
 

@@ -14,8 +14,9 @@
 
 /* Open a partition, and report its high watermark.
  * @return STI_OK, STI_E_UNSUPPORTED (more than one replica) */
-int noreplication_partition_open(const struct sti_replication_open *args,
-                                 struct sti_replication_partition **part, struct sti_err *err);
+[[nodiscard]] int noreplication_partition_open(const struct sti_replication_open *args,
+                                               struct sti_replication_partition **part,
+                                               struct sti_err *err);
 /* Store durable_ends, and report the high watermark. */
 void noreplication_partition_role(struct sti_replication_partition *part,
                                   const struct sti_replication_role *role);

@@ -109,8 +109,8 @@ bool avro_names_have(const struct avro_names *set, const char *name);
 
 /* Like the slots `parse` and `free` of sr_avro, but `format` stays NULL.
  * @param for_values  add all that is needed to read and write values */
-int avro_parse(const struct sr_input *input, bool for_values, struct sr_budget *budget,
-               struct sr_schema **out, struct sti_err *err);
+[[nodiscard]] int avro_parse(const struct sr_input *input, bool for_values,
+                             struct sr_budget *budget, struct sr_schema **out, struct sti_err *err);
 void avro_free(struct sr_schema *schema);
 
 /* Give a complete type the logical type that its JSON names. One that is unknown or invalid is

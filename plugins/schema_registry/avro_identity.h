@@ -9,8 +9,9 @@
  * whether a named type is written out or comes from a reference.
  * @param references  those that the schema was parsed with
  * @return STI_OK; STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY */
-int avro_identity(const struct sr_schema *schema, const struct sr_reference *references,
-                  size_t reference_count, const struct sr_hash_key *key, struct sr_budget *budget,
-                  uint64_t *out, struct sti_err *err);
+[[nodiscard]] int avro_identity(const struct sr_schema *schema,
+                                const struct sr_reference *references, size_t reference_count,
+                                const struct sr_hash_key *key, struct sr_budget *budget,
+                                uint64_t *out, struct sti_err *err);
 
 #endif

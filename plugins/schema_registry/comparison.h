@@ -36,8 +36,9 @@ struct sr_comparison {
 };
 
 /* Implement `can_read` of a format, for the roots of two schemas. */
-int sr_comparison_run(sr_rule *rule, const void *reader, const void *writer,
-                      struct sr_budget *budget, struct sr_messages *messages, struct sti_err *err);
+[[nodiscard]] int sr_comparison_run(sr_rule *rule, const void *reader, const void *writer,
+                                    struct sr_budget *budget, struct sr_messages *messages,
+                                    struct sti_err *err);
 
 /* Apply the rule to a pair, or return its remembered verdict. */
 sr_rule sr_compare;

@@ -98,8 +98,9 @@ struct jsc_schema {
 extern const struct jsc_node jsc_anything;
 
 /* The slot `can_read` of sr_json_schema. */
-int jsc_can_read(const struct sr_schema *reader, const struct sr_schema *writer,
-                 struct sr_budget *budget, struct sr_messages *messages, struct sti_err *err);
+[[nodiscard]] int jsc_can_read(const struct sr_schema *reader, const struct sr_schema *writer,
+                               struct sr_budget *budget, struct sr_messages *messages,
+                               struct sti_err *err);
 
 /* Resolve a URI reference against a base (RFC 3986, section 5.2), which may be relative itself.
  * Neither has a fragment. @return a string in the arena, or NULL after an error */

@@ -169,7 +169,7 @@ struct sr_topic {
 
 void sr_topic_init(struct sr_registry *registry);
 /* Keep clients from creating the topic, and have it claimed if it exists. For `start`. */
-int sr_topic_reserve(struct sr_registry *registry, struct sti_err *err);
+[[nodiscard]] int sr_topic_reserve(struct sr_registry *registry, struct sti_err *err);
 /* True if ids may be in use that the state does not know. The registry then gives out none. */
 bool sr_topic_has_lost_ids(const struct sr_registry *registry);
 /* The highest id that this node knows to have been given out. */
@@ -350,12 +350,14 @@ enum sr_step sr_put_next_id(struct sr_request *request);
 
 /* ---- services.c: streamit.validator and streamit.schemas */
 
-int sr_validator_configure(void *self, const char *config, struct sti_err *err);
-int sr_validator_check(void *self, struct sti_validation *batch, struct sti_err *err);
-int sr_schemas_get(void *self, const struct sti_schema_query *query, struct sti_err *err);
-int sr_schemas_browse(void *self, const struct sti_subject_query *query, struct sti_err *err);
-int sr_schemas_find(void *self, const char *topic, uint64_t since_us, struct sti_topic_schemas *out,
-                    struct sti_err *err);
+[[nodiscard]] int sr_validator_configure(void *self, const char *config, struct sti_err *err);
+[[nodiscard]] int sr_validator_check(void *self, struct sti_validation *batch, struct sti_err *err);
+[[nodiscard]] int sr_schemas_get(void *self, const struct sti_schema_query *query,
+                                 struct sti_err *err);
+[[nodiscard]] int sr_schemas_browse(void *self, const struct sti_subject_query *query,
+                                    struct sti_err *err);
+[[nodiscard]] int sr_schemas_find(void *self, const char *topic, uint64_t since_us,
+                                  struct sti_topic_schemas *out, struct sti_err *err);
 /* The request `registry->console` has its response. */
 void sr_console_end(struct sr_registry *registry);
 

@@ -207,8 +207,8 @@ bool sr_guid_parse(const char *text, uint8_t guid[STI_GUID_LEN]);
 /* Set the metadata from a request or a record. NULL and null mean none.
  * @param stored  keep what is not valid
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
-int sr_metadata_set(struct sr_entry *entry, json_t *metadata, bool stored,
-                    const struct sr_hash_key *key, struct sti_err *err);
+[[nodiscard]] int sr_metadata_set(struct sr_entry *entry, json_t *metadata, bool stored,
+                                  const struct sr_hash_key *key, struct sti_err *err);
 /* Take that of another entry. @param number  replaces its confluent:version, unless it is 0 */
 void sr_metadata_copy(struct sr_entry *entry, const struct sr_entry *from, int64_t number,
                       const struct sr_hash_key *key);
@@ -222,7 +222,8 @@ bool sr_metadata_has(const struct sr_entry *entry, const json_t *wanted);
 /* Apply a record of the topic.
  * @return STI_OK, also for a record that does not concern us; STI_E_INVALID_ARGUMENT: it cannot be
  * read, and has changed no version or setting */
-int sr_state_apply(struct sr_state *state, const struct sti_record *record, struct sti_err *err);
+[[nodiscard]] int sr_state_apply(struct sr_state *state, const struct sti_record *record,
+                                 struct sti_err *err);
 
 /* A record to append. It is a tombstone if `value` is empty. */
 struct sr_record {

@@ -70,7 +70,7 @@ void *sr_table_get(struct sr_work *work, const json_t *table, const char *key);
 void sr_path_print(const struct sr_path *path, char place[SR_PLACE_SIZE]);
 
 /* The slot `same` of a format whose stored text is its identity. */
-int sr_same_text(const struct sr_schema *a, const struct sr_schema *b, struct sr_budget *budget,
-                 bool *same, struct sti_err *err);
+[[nodiscard]] int sr_same_text(const struct sr_schema *a, const struct sr_schema *b,
+                               struct sr_budget *budget, bool *same, struct sti_err *err);
 
 #endif

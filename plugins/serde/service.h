@@ -55,9 +55,10 @@ void service_leave(struct service *service);
 
 /* ---- calls.c: the functions of struct sti_serde */
 
-int service_decode(void *self, struct sti_serde_decode *decode, struct sti_err *err);
-int service_encode(void *self, struct sti_serde_encode *encode, struct sti_err *err);
-int service_describe(void *self, struct sti_serde_encode *encode, struct sti_err *err);
+[[nodiscard]] int service_decode(void *self, struct sti_serde_decode *decode, struct sti_err *err);
+[[nodiscard]] int service_encode(void *self, struct sti_serde_encode *encode, struct sti_err *err);
+[[nodiscard]] int service_describe(void *self, struct sti_serde_encode *encode,
+                                   struct sti_err *err);
 
 /* ---- exchange.c */
 
@@ -71,7 +72,7 @@ struct exchange {
 /* Send call->wire to the worker, which is started if necessary, and get its result.
  * @return STI_OK; STI_E_RESOURCE_EXHAUSTED: the input has crashed the worker, or exceeded a limit;
  * STI_E_UNAVAILABLE */
-int exchange_run(struct call *call, struct exchange *exchange, struct sti_err *err);
+[[nodiscard]] int exchange_run(struct call *call, struct exchange *exchange, struct sti_err *err);
 
 /* ---- schemas.c */
 
@@ -80,8 +81,8 @@ int exchange_run(struct call *call, struct exchange *exchange, struct sti_err *e
  * @param reply  out: `owners`, or `err`
  * @return STI_OK; STI_E_UNAVAILABLE, and the cause is in call->pending; or a status of struct
  * sti_serde_part */
-int call_schema_get(struct call *call, const struct wire_need *need, char **json,
-                    struct wire_schema *reply);
+[[nodiscard]] int call_schema_get(struct call *call, const struct wire_need *need, char **json,
+                                  struct wire_schema *reply);
 void call_schemas_free(struct call *call);
 /* Implements sti_serde.may_read. */
 bool service_may_read(void *self, const struct sti_request *request, const char *topic,

@@ -96,39 +96,46 @@ void memlog_chunks_grow(struct sti_storage_partition *part, uint32_t more);
 /* ---- log.c: slots of struct sti_storage; streamit/storage.h lists their errors -------------- */
 int memlog_append(struct sti_storage_partition *part, struct sti_storage_append *op);
 int memlog_read(struct sti_storage_partition *part, struct sti_storage_read *op);
-int memlog_headers(struct sti_storage_partition *part, int64_t offset, int64_t end_offset,
-                   int (*visit)(void *arg, const struct sti_batch_header *header), void *arg,
-                   struct sti_err *err);
-int memlog_truncate(struct sti_storage_partition *part, int64_t offset, struct sti_err *err);
-int memlog_reset(struct sti_storage_partition *part, int64_t offset, struct sti_err *err);
-int memlog_replace(struct sti_storage_partition *part, struct sti_storage_partition *staged,
-                   struct sti_err *err);
-int memlog_roll(struct sti_storage_partition *part, struct sti_err *err);
-int memlog_trim(struct sti_storage_partition *part, int64_t new_start, struct sti_err *err);
-int memlog_offset_for_time(struct sti_storage_partition *part, int64_t timestamp_ms,
-                           int64_t *offset, int64_t *found_ms, struct sti_err *err);
+[[nodiscard]] int memlog_headers(struct sti_storage_partition *part, int64_t offset,
+                                 int64_t end_offset,
+                                 int (*visit)(void *arg, const struct sti_batch_header *header),
+                                 void *arg, struct sti_err *err);
+[[nodiscard]] int memlog_truncate(struct sti_storage_partition *part, int64_t offset,
+                                  struct sti_err *err);
+[[nodiscard]] int memlog_reset(struct sti_storage_partition *part, int64_t offset,
+                               struct sti_err *err);
+[[nodiscard]] int memlog_replace(struct sti_storage_partition *part,
+                                 struct sti_storage_partition *staged, struct sti_err *err);
+[[nodiscard]] int memlog_roll(struct sti_storage_partition *part, struct sti_err *err);
+[[nodiscard]] int memlog_trim(struct sti_storage_partition *part, int64_t new_start,
+                              struct sti_err *err);
+[[nodiscard]] int memlog_offset_for_time(struct sti_storage_partition *part, int64_t timestamp_ms,
+                                         int64_t *offset, int64_t *found_ms, struct sti_err *err);
 int memlog_closed_segment(struct sti_storage_partition *part, int64_t offset, int64_t *end_offset,
                           uint64_t *bytes, int64_t *max_timestamp);
 
 /* ---- partition.c: more slots, and memlog_part_free ------------------------------------------- */
-int memlog_open(void *self, const struct sti_storage_open *args, struct sti_storage_partition **out,
-                struct sti_storage_state *state, struct sti_err *err);
-int memlog_close(struct sti_storage_partition *part, struct sti_err *err);
-int memlog_stage(struct sti_storage_partition *part, int64_t *from, int64_t *to,
-                 struct sti_storage_partition **staged, struct sti_err *err);
-int memlog_configure(struct sti_storage_partition *part,
-                     const struct sti_storage_settings *settings, struct sti_err *err);
+[[nodiscard]] int memlog_open(void *self, const struct sti_storage_open *args,
+                              struct sti_storage_partition **out, struct sti_storage_state *state,
+                              struct sti_err *err);
+[[nodiscard]] int memlog_close(struct sti_storage_partition *part, struct sti_err *err);
+[[nodiscard]] int memlog_stage(struct sti_storage_partition *part, int64_t *from, int64_t *to,
+                               struct sti_storage_partition **staged, struct sti_err *err);
+[[nodiscard]] int memlog_configure(struct sti_storage_partition *part,
+                                   const struct sti_storage_settings *settings,
+                                   struct sti_err *err);
 void memlog_state(struct sti_storage_partition *part, struct sti_storage_state *out);
 void memlog_usage(struct sti_storage_partition *part, struct sti_storage_usage *out);
 int memlog_sync(struct sti_storage_partition *part, struct sti_storage_sync *op);
-int memlog_remove(void *self, const struct sti_partition_id *id, struct sti_err *err);
-int memlog_list(void *self, int (*visit)(void *arg, const struct sti_partition_id *id), void *arg,
-                struct sti_err *err);
-int memlog_blob_put(struct sti_storage_partition *part, const char *name, const void *data,
-                    size_t len, struct sti_err *err);
-int memlog_blob_get(struct sti_storage_partition *part, const char *name, void **data, size_t *len,
-                    struct sti_err *err);
-int memlog_space(void *self, struct sti_storage_space *out, struct sti_err *err);
+[[nodiscard]] int memlog_remove(void *self, const struct sti_partition_id *id, struct sti_err *err);
+[[nodiscard]] int memlog_list(void *self,
+                              int (*visit)(void *arg, const struct sti_partition_id *id), void *arg,
+                              struct sti_err *err);
+[[nodiscard]] int memlog_blob_put(struct sti_storage_partition *part, const char *name,
+                                  const void *data, size_t len, struct sti_err *err);
+[[nodiscard]] int memlog_blob_get(struct sti_storage_partition *part, const char *name, void **data,
+                                  size_t *len, struct sti_err *err);
+[[nodiscard]] int memlog_space(void *self, struct sti_storage_space *out, struct sti_err *err);
 /* Free a partition that is not in the list. Slices keep their chunks. */
 void memlog_part_free(struct sti_storage_partition *part);
 

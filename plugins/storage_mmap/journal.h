@@ -156,7 +156,7 @@ struct seglog_journal {
  * written does not fail the start; its open tries again.
  * @return STI_OK, STI_E_DATA_LOSS, STI_E_UNSUPPORTED, STI_E_IO, STI_E_NO_MEMORY,
  * STI_E_RESOURCE_EXHAUSTED */
-int seglog_journal_start(struct seglog_store *store, struct sti_err *err);
+[[nodiscard]] int seglog_journal_start(struct seglog_store *store, struct sti_err *err);
 /* Have the files deleted, unless a closed partition needs them. store->work counts that. */
 void seglog_journal_stop(struct seglog_journal *journal);
 /* Free a journal whose work has ended. NULL is ignored. */
@@ -212,13 +212,13 @@ void seglog_token_suspend(struct sti_storage_partition *part, bool revokes);
 /* Revoke, create or delete the token as needed, durably. If that is due, the log must be synced.
  * @return as seglog_flush_now
  * @thread the sync job, or the writer while the job is paused */
-int seglog_token_settle(struct sti_storage_partition *part, struct sti_err *err);
+[[nodiscard]] int seglog_token_settle(struct sti_storage_partition *part, struct sti_err *err);
 /* Sync the log and revoke the token, if the journal may have entries of it.
  * @param err  not NULL
  * @return STI_OK; STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY (the entries still count); STI_E_IO
  * (the partition is poisoned)
  * @locks part->write_mu held; the sync job is paused */
-int seglog_journal_leave(struct sti_storage_partition *part, struct sti_err *err);
+[[nodiscard]] int seglog_journal_leave(struct sti_storage_partition *part, struct sti_err *err);
 /* Report the result of a frame to a partition, and count down member.reports.
  * @param file  the file in which the frame is synced; -1: the records need a sync of their own */
 void seglog_member_report(const struct seglog_slot *slot, int file);
@@ -264,9 +264,11 @@ size_t seglog_entries_group(const struct seglog_entries *entries, size_t first,
  * all tokens to SEGLOG_JOURNAL_LOST, for the next open of their partitions.
  * @param found  out: the journal has files
  * @return as seglog_journal_start */
-int seglog_replay_all(struct seglog_journal *journal, bool *found, struct sti_err *err);
+[[nodiscard]] int seglog_replay_all(struct seglog_journal *journal, bool *found,
+                                    struct sti_err *err);
 /* Before an open, replay the partition `name` if it still needs its entries.
  * @return STI_OK, STI_E_IO, STI_E_DISK_FULL, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY */
-int seglog_replay_partition(struct seglog_journal *journal, const char *name, struct sti_err *err);
+[[nodiscard]] int seglog_replay_partition(struct seglog_journal *journal, const char *name,
+                                          struct sti_err *err);
 
 #endif /* STORAGE_MMAP_JOURNAL_H */

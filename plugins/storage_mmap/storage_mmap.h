@@ -428,64 +428,72 @@ static inline int64_t seglog_segment_end(const struct sti_storage_partition *par
 }
 
 /* ---- The slots of struct sti_storage. streamit/storage.h describes them and their errors. */
-int seglog_open(void *self, const struct sti_storage_open *args, struct sti_storage_partition **out,
-                struct sti_storage_state *state, struct sti_err *err);
-int seglog_close(struct sti_storage_partition *part, struct sti_err *err);
-int seglog_discard(struct sti_storage_partition *part, struct sti_err *err);
-int seglog_configure(struct sti_storage_partition *part,
-                     const struct sti_storage_settings *settings, struct sti_err *err);
+[[nodiscard]] int seglog_open(void *self, const struct sti_storage_open *args,
+                              struct sti_storage_partition **out, struct sti_storage_state *state,
+                              struct sti_err *err);
+[[nodiscard]] int seglog_close(struct sti_storage_partition *part, struct sti_err *err);
+[[nodiscard]] int seglog_discard(struct sti_storage_partition *part, struct sti_err *err);
+[[nodiscard]] int seglog_configure(struct sti_storage_partition *part,
+                                   const struct sti_storage_settings *settings,
+                                   struct sti_err *err);
 void seglog_state(struct sti_storage_partition *part, struct sti_storage_state *out);
 void seglog_usage(struct sti_storage_partition *part, struct sti_storage_usage *out);
 int seglog_append(struct sti_storage_partition *part, struct sti_storage_append *op);
 int seglog_read(struct sti_storage_partition *part, struct sti_storage_read *op);
-int seglog_headers(struct sti_storage_partition *part, int64_t offset, int64_t end_offset,
-                   int (*visit)(void *arg, const struct sti_batch_header *header), void *arg,
-                   struct sti_err *err);
-int seglog_offset_for_time(struct sti_storage_partition *part, int64_t timestamp_ms,
-                           int64_t *offset, int64_t *found_ms, struct sti_err *err);
+[[nodiscard]] int seglog_headers(struct sti_storage_partition *part, int64_t offset,
+                                 int64_t end_offset,
+                                 int (*visit)(void *arg, const struct sti_batch_header *header),
+                                 void *arg, struct sti_err *err);
+[[nodiscard]] int seglog_offset_for_time(struct sti_storage_partition *part, int64_t timestamp_ms,
+                                         int64_t *offset, int64_t *found_ms, struct sti_err *err);
 int seglog_sync(struct sti_storage_partition *part, struct sti_storage_sync *op);
-int seglog_truncate(struct sti_storage_partition *part, int64_t offset, struct sti_err *err);
-int seglog_reset(struct sti_storage_partition *part, int64_t offset, struct sti_err *err);
-int seglog_trim(struct sti_storage_partition *part, int64_t new_start, struct sti_err *err);
-int seglog_roll_expired(struct sti_storage_partition *part, struct sti_err *err);
+[[nodiscard]] int seglog_truncate(struct sti_storage_partition *part, int64_t offset,
+                                  struct sti_err *err);
+[[nodiscard]] int seglog_reset(struct sti_storage_partition *part, int64_t offset,
+                               struct sti_err *err);
+[[nodiscard]] int seglog_trim(struct sti_storage_partition *part, int64_t new_start,
+                              struct sti_err *err);
+[[nodiscard]] int seglog_roll_expired(struct sti_storage_partition *part, struct sti_err *err);
 int seglog_closed_segment(struct sti_storage_partition *part, int64_t offset, int64_t *end_offset,
                           uint64_t *bytes, int64_t *max_timestamp);
-int seglog_stage(struct sti_storage_partition *part, int64_t *from, int64_t *to,
-                 struct sti_storage_partition **staged, struct sti_err *err);
-int seglog_replace(struct sti_storage_partition *part, struct sti_storage_partition *staged,
-                   struct sti_err *err);
+[[nodiscard]] int seglog_stage(struct sti_storage_partition *part, int64_t *from, int64_t *to,
+                               struct sti_storage_partition **staged, struct sti_err *err);
+[[nodiscard]] int seglog_replace(struct sti_storage_partition *part,
+                                 struct sti_storage_partition *staged, struct sti_err *err);
 void seglog_inspect(struct sti_storage_partition *part, int64_t offset);
 int seglog_corruption(struct sti_storage_partition *part, int64_t *from, int64_t *to);
-int seglog_blob_put(struct sti_storage_partition *part, const char *name, const void *data,
-                    size_t len, struct sti_err *err);
-int seglog_blob_get(struct sti_storage_partition *part, const char *name, void **data, size_t *len,
-                    struct sti_err *err);
-int seglog_space(void *self, struct sti_storage_space *out, struct sti_err *err);
-int seglog_store_remove(void *self, const struct sti_partition_id *id, struct sti_err *err);
-int seglog_store_list(void *self, int (*visit)(void *arg, const struct sti_partition_id *id),
-                      void *arg, struct sti_err *err);
+[[nodiscard]] int seglog_blob_put(struct sti_storage_partition *part, const char *name,
+                                  const void *data, size_t len, struct sti_err *err);
+[[nodiscard]] int seglog_blob_get(struct sti_storage_partition *part, const char *name, void **data,
+                                  size_t *len, struct sti_err *err);
+[[nodiscard]] int seglog_space(void *self, struct sti_storage_space *out, struct sti_err *err);
+[[nodiscard]] int seglog_store_remove(void *self, const struct sti_partition_id *id,
+                                      struct sti_err *err);
+[[nodiscard]] int seglog_store_list(void *self,
+                                    int (*visit)(void *arg, const struct sti_partition_id *id),
+                                    void *arg, struct sti_err *err);
 
 /* ---- store.c */
 /* Create and lock the instance's folder, replay the journal, start the scrub, and resume removals.
  * @return as seglog_folder_open and seglog_journal_start */
-int seglog_store_start(struct seglog_store *store, struct sti_err *err);
+[[nodiscard]] int seglog_store_start(struct seglog_store *store, struct sti_err *err);
 /* folder.c: check the instance's folder without writing, and refuse it to the other instances of
  * this process until seglog_folder_release, which must also follow a failure.
  * @return STI_OK, STI_E_CONFIG */
-int seglog_folder_claim(struct seglog_store *store, struct sti_err *err);
+[[nodiscard]] int seglog_folder_claim(struct seglog_store *store, struct sti_err *err);
 void seglog_folder_release(struct seglog_store *store);
 /* Open and lock it as dir_fd. @return also STI_E_IN_USE, STI_E_IO, STI_E_DISK_FULL */
-int seglog_folder_open(struct seglog_store *store, struct sti_err *err);
+[[nodiscard]] int seglog_folder_open(struct seglog_store *store, struct sti_err *err);
 /* True if a folder has an entry that is named like a partition, or cannot be listed. With
  * `foreign`, only an entry that lacks the metadata of a partition counts. */
 bool seglog_folder_has_partitions(int dir_fd, bool foreign);
 /* Read a small file of the folder from the device. @return 0, or the errno of a disk failure */
 int seglog_folder_probe(int dir_fd, bool separate);
 /* Fail if the instance has started without its disk. @return STI_OK, STI_E_IO */
-int seglog_disk_check_present(const struct seglog_store *store, struct sti_err *err);
+[[nodiscard]] int seglog_disk_check_present(const struct seglog_store *store, struct sti_err *err);
 /* Check the disk. Any thread.
  * @return STI_OK; STI_E_IO: it is missing or has failed */
-int seglog_disk_check(struct seglog_store *store, struct sti_err *err);
+[[nodiscard]] int seglog_disk_check(struct seglog_store *store, struct sti_err *err);
 /* The slot `probe` of struct sti_storage. */
 uint64_t seglog_disk_probe(void *self);
 /* Like seglog_read, but a read that may wait for a separate disk runs on the threads of that
@@ -499,10 +507,11 @@ int seglog_store_sync_name(struct seglog_store *store);
 /* Stop the timers, and wait for all tasks and open files. All partitions must be closed.
  * @return STI_OK, STI_E_TIMED_OUT
  * @thread main */
-int seglog_store_stop(struct seglog_store *store, uint32_t deadline_ms, struct sti_err *err);
+[[nodiscard]] int seglog_store_stop(struct seglog_store *store, uint32_t deadline_ms,
+                                    struct sti_err *err);
 /* Add a partition to the table of open partitions. @return STI_OK, STI_E_IN_USE */
-int seglog_store_register(struct seglog_store *store, struct sti_storage_partition *part,
-                          struct sti_err *err);
+[[nodiscard]] int seglog_store_register(struct seglog_store *store,
+                                        struct sti_storage_partition *part, struct sti_err *err);
 /* Remove a partition from the table of open partitions. */
 void seglog_store_unregister(struct seglog_store *store, struct sti_storage_partition *part);
 /* Rename a partition's folder, which frees its name and keeps its data. The caller syncs the
@@ -527,8 +536,8 @@ bool seglog_job_cancel(struct seglog_job *job);
 
 /* ---- partition.c */
 /* Open an empty staged log with the settings of `part`. @return as the slot `open` */
-int seglog_open_staged(struct sti_storage_partition *part, struct sti_storage_partition **out,
-                       struct sti_err *err);
+[[nodiscard]] int seglog_open_staged(struct sti_storage_partition *part,
+                                     struct sti_storage_partition **out, struct sti_err *err);
 /* Set the gauges that sum up all open partitions. */
 void seglog_collect(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,
                     void *arg);
@@ -542,8 +551,8 @@ void seglog_poison(struct sti_storage_partition *part, const struct sti_err *err
  * Linux may keep pages as clean that never reached the disk. Errors are ignored. */
 void seglog_mark_sync_failed(const struct seglog_store *store, const char *name);
 /* Write the folder name "<topic>-<partition>". @return STI_OK, STI_E_INVALID_ARGUMENT */
-int seglog_name_format(char *out, size_t len, const struct sti_partition_id *id,
-                       struct sti_err *err);
+[[nodiscard]] int seglog_name_format(char *out, size_t len, const struct sti_partition_id *id,
+                                     struct sti_err *err);
 /* Open the partition's folder. @return a descriptor, or -1 with errno set */
 int seglog_part_dir(const struct sti_storage_partition *part);
 /* Open a file of a segment, such as its ".log". @return a descriptor, or -1 with errno set */
@@ -591,8 +600,9 @@ int seglog_file_index(struct sti_storage_partition *part, int64_t base_offset, u
  * @return STI_OK; STI_E_NOT_FOUND (the segment was replaced or deleted); STI_E_DATA_LOSS (its file
  * is missing); STI_E_RESOURCE_EXHAUSTED; STI_E_NO_MEMORY; STI_E_DISK_FULL; STI_E_IO
  * @locks part->mu, files_mu and side_mu not held */
-int seglog_file_acquire(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
-                        struct seglog_file **out, struct sti_err *err);
+[[nodiscard]] int seglog_file_acquire(struct sti_storage_partition *part, int64_t base_offset,
+                                      uint64_t serial, struct seglog_file **out,
+                                      struct sti_err *err);
 /* True if only the segment and the caller use the file, and no older descriptor of it is open.
  * @locks part->mu held, so that no reader can take a reference meanwhile */
 bool seglog_file_is_unshared(const struct seglog_segment *seg, struct seglog_file *file);
@@ -614,13 +624,13 @@ void seglog_file_drop(struct sti_storage_partition *part, struct seglog_segment 
 void seglog_file_unanchor(struct seglog_store *store, struct seglog_segment *seg);
 /* Map a published range and load its pages. The caller's reference keeps the memory valid.
  * @return STI_OK, STI_E_WOULD_BLOCK, STI_E_IO, STI_E_NO_MEMORY, STI_E_RESOURCE_EXHAUSTED */
-int seglog_file_memory(struct seglog_file *file, uint64_t pos, uint64_t len, bool nowait,
-                       const uint8_t **out, struct sti_err *err);
+[[nodiscard]] int seglog_file_memory(struct seglog_file *file, uint64_t pos, uint64_t len,
+                                     bool nowait, const uint8_t **out, struct sti_err *err);
 /* Make a slice with a copy of a published range.
  * @param keep  the slice also carries the descriptor, and keeps the file open
  * @return STI_OK, STI_E_WOULD_BLOCK, STI_E_IO, STI_E_NO_MEMORY */
-int seglog_file_copy(struct seglog_file *file, uint64_t pos, uint64_t len, bool keep, bool nowait,
-                     struct sti_slice *out, struct sti_err *err);
+[[nodiscard]] int seglog_file_copy(struct seglog_file *file, uint64_t pos, uint64_t len, bool keep,
+                                   bool nowait, struct sti_slice *out, struct sti_err *err);
 /* Make a slice with a copy of `data`, and no file. @return false if memory has run out */
 bool seglog_slice_copy(const uint8_t *data, size_t len, struct sti_slice *out);
 
@@ -664,8 +674,8 @@ int64_t seglog_segment_newest(const struct sti_storage_partition *part, int64_t 
  * left is reused; one with data is an error. A failure leaves no files behind.
  * @return STI_OK, STI_E_DISK_FULL, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY, STI_E_IO
  * @locks part->write_mu held */
-int seglog_segment_create(struct sti_storage_partition *part, struct seglog_segment *seg,
-                          struct sti_err *err);
+[[nodiscard]] int seglog_segment_create(struct sti_storage_partition *part,
+                                        struct seglog_segment *seg, struct sti_err *err);
 /* Delete the files of a segment. The log goes last, so that a crash leaves no orphaned index.
  * Readers that have the file open keep its data.
  * @return 0, or an errno if the log still exists
@@ -681,8 +691,8 @@ void seglog_segment_record_batch(struct seglog_segment *seg, uint32_t pos,
  * @return STI_OK, STI_E_DATA_LOSS, STI_E_IO
  * @thread any that may do I/O
  * @locks none, except write_mu */
-int seglog_segment_verify(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
-                          int fd, struct sti_err *err);
+[[nodiscard]] int seglog_segment_verify(struct sti_storage_partition *part, int64_t base_offset,
+                                        uint64_t serial, int fd, struct sti_err *err);
 /* Reserve disk space for `len` more bytes, and some extra. The extra grows with the segment, so
  * that a small partition reserves little. A fast partition reserves the rest of the segment.
  * @return 0 or an errno; after ENOSPC the log is unchanged
@@ -706,8 +716,8 @@ struct seglog_walk {
 };
 /* Prepare to read the first `limit` bytes of `fd`. */
 void seglog_walk_init(struct seglog_walk *walk, int fd, uint64_t limit, bool nowait);
-int seglog_walk_header(struct seglog_walk *walk, uint64_t pos, struct sti_batch_header *out,
-                       struct sti_err *err);
+[[nodiscard]] int seglog_walk_header(struct seglog_walk *walk, uint64_t pos,
+                                     struct sti_batch_header *out, struct sti_err *err);
 /* Initialize an empty index. */
 void seglog_index_init(struct seglog_index *index);
 /* Free the pending entries, and leave the index empty and usable. */
@@ -731,8 +741,8 @@ void seglog_index_fill(struct sti_storage_partition *part, struct seglog_index *
                        int64_t base_offset, int fd, uint32_t size);
 /* Empty both index files of a segment.
  * @return STI_OK, STI_E_DISK_FULL, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY, STI_E_IO */
-int seglog_index_restart(struct sti_storage_partition *part, int64_t base_offset,
-                         struct sti_err *err);
+[[nodiscard]] int seglog_index_restart(struct sti_storage_partition *part, int64_t base_offset,
+                                       struct sti_err *err);
 /* After a clean close, load part->index from the index files, without reading the log.
  * @return false if the files do not match the segment */
 bool seglog_index_resume(struct sti_storage_partition *part, const struct seglog_segment *seg,
@@ -740,8 +750,8 @@ bool seglog_index_resume(struct sti_storage_partition *part, const struct seglog
 /* Find the last of `count` entries whose key is at most `key`. The key is the relative offset, or
  * with `by_pos` the position. If there is none, *rel_offset and *pos are 0.
  * @return STI_OK, STI_E_NOT_FOUND, STI_E_WOULD_BLOCK, STI_E_IO */
-int seglog_index_floor(int fd, uint32_t count, uint32_t key, bool by_pos, bool nowait,
-                       uint32_t *rel_offset, uint32_t *pos);
+[[nodiscard]] int seglog_index_floor(int fd, uint32_t count, uint32_t key, bool by_pos, bool nowait,
+                                     uint32_t *rel_offset, uint32_t *pos);
 /* Like seglog_index_floor, for the pending entries.
  * @return true if one was found
  * @locks part->mu held */
@@ -751,9 +761,9 @@ bool seglog_index_floor_pending(const struct seglog_index *index, uint32_t key, 
  * @param rebuild  rebuild without a check, because an entry was found to be wrong
  * @return as seglog_index_restart; *count may be 0
  * @locks part->mu and side_mu not held */
-int seglog_index_check(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
-                       struct seglog_file *file, uint32_t size, bool rebuild, uint32_t *count,
-                       struct sti_err *err);
+[[nodiscard]] int seglog_index_check(struct sti_storage_partition *part, int64_t base_offset,
+                                     uint64_t serial, struct seglog_file *file, uint32_t size,
+                                     bool rebuild, uint32_t *count, struct sti_err *err);
 /* Two consecutive entries of a time index. A timestamp of -1 means that the entry is absent. */
 struct seglog_time_range {
     struct sti_time_entry older, reached;
@@ -766,7 +776,8 @@ void seglog_time_find(struct sti_storage_partition *part, int64_t base_offset, u
 /* Start a new active segment at `base_offset`, which is the written end.
  * @return as seglog_segment_create; after an error the log is unchanged
  * @locks part->write_mu held */
-int seglog_roll(struct sti_storage_partition *part, int64_t base_offset, struct sti_err *err);
+[[nodiscard]] int seglog_roll(struct sti_storage_partition *part, int64_t base_offset,
+                              struct sti_err *err);
 
 /* ---- truncate.c */
 /* Store the log start offset: in the checkpoint, which recovery uses, and in the file
@@ -779,8 +790,8 @@ int seglog_start_write_urgently(struct sti_storage_partition *part, int64_t star
 /* ---- replace.c */
 /* At an open without a checkpoint, check that part->segs has all offsets of the swap files.
  * @return STI_OK; STI_E_IO if it has not; the status of a failed read */
-int seglog_swaps_check_redundant(const struct sti_storage_partition *part, int dir_fd,
-                                 struct sti_err *err);
+[[nodiscard]] int seglog_swaps_check_redundant(const struct sti_storage_partition *part, int dir_fd,
+                                               struct sti_err *err);
 /* At open, install the swap files that match the checkpoint's `listed` segments, and delete all
  * others.
  * @return 0 or an errno */
@@ -810,9 +821,10 @@ void seglog_flush_request(struct sti_storage_partition *part, int64_t until);
  * @return STI_OK; STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY (no sync failed, so a retry is safe);
  * STI_E_IO, STI_E_DATA_LOSS, STI_E_DISK_FULL (the caller must poison the partition)
  * @thread the sync job, or the writer while the job is paused */
-int seglog_flush_now(struct sti_storage_partition *part, int64_t until, struct sti_err *err);
+[[nodiscard]] int seglog_flush_now(struct sti_storage_partition *part, int64_t until,
+                                   struct sti_err *err);
 /* Sync the folder if it has changed. @return and @thread as seglog_flush_now */
-int seglog_flush_folder(struct sti_storage_partition *part, struct sti_err *err);
+[[nodiscard]] int seglog_flush_folder(struct sti_storage_partition *part, struct sti_err *err);
 /* Keep the sync job from starting, and wait for it if it is running. */
 void seglog_flush_pause(struct sti_storage_partition *part);
 /* Undo seglog_flush_pause, and start the syncs that are due. */
@@ -834,8 +846,9 @@ bool seglog_flush_must_precede(const struct sti_storage_partition *part,
  * calls seglog_flush_resume)
  * @thread strand
  * @locks none */
-int seglog_flush_group(struct sti_storage_partition *part, const struct sti_storage_append *op,
-                       uint64_t len, struct sti_err *err);
+[[nodiscard]] int seglog_flush_group(struct sti_storage_partition *part,
+                                     const struct sti_storage_append *op, uint64_t len,
+                                     struct sti_err *err);
 
 /* ---- sync_time.c */
 /* Count a sync that began at `begin_us` and has just ended. Any thread. */
@@ -866,7 +879,7 @@ bool seglog_epochs_may_begin(const struct seglog_epochs *epochs, int32_t epoch, 
  * @return STI_OK; STI_E_DATA_LOSS (the partition is usable for reads if part->corrupt is set);
  * STI_E_NOT_FOUND (another partition's files); STI_E_UNSUPPORTED; STI_E_CANCELLED; STI_E_IO;
  * STI_E_DISK_FULL; STI_E_RESOURCE_EXHAUSTED; STI_E_NO_MEMORY */
-int seglog_recover(struct sti_storage_partition *part, struct sti_err *err);
+[[nodiscard]] int seglog_recover(struct sti_storage_partition *part, struct sti_err *err);
 /* True unless the checkpoint belongs to another partition. */
 bool seglog_recover_is_ours(const struct sti_storage_partition *part,
                             const struct sti_recovery_point *point);
@@ -917,8 +930,8 @@ uint64_t seglog_space_step(const struct seglog_store *store, uint64_t step);
 void seglog_space_unreserve(struct sti_storage_partition *part);
 
 /* Get the size and the free space as the file system reports them. @return STI_OK, STI_E_IO */
-int seglog_space_measure(struct seglog_store *store, struct sti_storage_space *out,
-                         struct sti_err *err);
+[[nodiscard]] int seglog_space_measure(struct seglog_store *store, struct sti_storage_space *out,
+                                       struct sti_err *err);
 /* Decide at the start whether segments reserve space. */
 void seglog_space_start(struct seglog_store *store);
 

@@ -82,14 +82,14 @@ struct seglog_bad_batch {
 
 /* Check that `offset` is in the log, and limit *end_offset to the written end.
  * @return STI_OK, STI_E_OFFSET_OUT_OF_RANGE */
-int seglog_read_bounds(struct sti_storage_partition *part, int64_t offset, int64_t *end_offset,
-                       struct sti_err *err);
+[[nodiscard]] int seglog_read_bounds(struct sti_storage_partition *part, int64_t offset,
+                                     int64_t *end_offset, struct sti_err *err);
 /* Take a view of the segment that holds `offset`. The caller drops view->file, which is NULL after
  * an error.
  * @return STI_OK, STI_E_OFFSET_OUT_OF_RANGE, STI_E_DATA_LOSS, STI_E_WOULD_BLOCK, STI_E_IO,
  * STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY, STI_E_DISK_FULL */
-int seglog_view_open(struct sti_storage_partition *part, int64_t offset, bool nowait,
-                     struct seglog_view *view, struct sti_err *err);
+[[nodiscard]] int seglog_view_open(struct sti_storage_partition *part, int64_t offset, bool nowait,
+                                   struct seglog_view *view, struct sti_err *err);
 /* Return `pos`, or the end of the known corrupted range that contains it.
  * @param clip  out: the start of the next corrupted range, or the size of the segment */
 uint32_t seglog_view_skip_corruption(struct sti_storage_partition *part,
@@ -97,49 +97,53 @@ uint32_t seglog_view_skip_corruption(struct sti_storage_partition *part,
 /* Like seglog_index_floor, for both the pending entries and the file. *pos is 0 if nothing is
  * found.
  * @return STI_OK, STI_E_WOULD_BLOCK */
-int seglog_view_floor(struct sti_storage_partition *part, struct seglog_view *view, uint32_t key,
-                      bool by_pos, uint32_t *rel_offset, uint32_t *pos);
+[[nodiscard]] int seglog_view_floor(struct sti_storage_partition *part, struct seglog_view *view,
+                                    uint32_t key, bool by_pos, uint32_t *rel_offset, uint32_t *pos);
 /* Set *valid if an index entry points to a batch whose last offset is `rel_offset`.
  * @return STI_OK, STI_E_WOULD_BLOCK */
-int seglog_view_check_entry(struct seglog_walk *walk, const struct seglog_view *view,
-                            uint32_t rel_offset, uint32_t pos, bool *valid);
+[[nodiscard]] int seglog_view_check_entry(struct seglog_walk *walk, const struct seglog_view *view,
+                                          uint32_t rel_offset, uint32_t pos, bool *valid);
 /* Use the index to find a position at or before the batch with `offset`. A wrong entry yields
  * position 0, or causes a rebuild if the segment is closed and the view may wait.
  * @return STI_OK, STI_E_WOULD_BLOCK */
-int seglog_view_index_start(struct sti_storage_partition *part, struct seglog_view *view,
-                            struct seglog_walk *walk, int64_t offset, uint32_t *pos);
+[[nodiscard]] int seglog_view_index_start(struct sti_storage_partition *part,
+                                          struct seglog_view *view, struct seglog_walk *walk,
+                                          int64_t offset, uint32_t *pos);
 /* Describe the corrupted offsets [from, to) in `err`. @return STI_E_DATA_LOSS */
-int seglog_view_data_loss(const struct sti_storage_partition *part, const struct seglog_view *view,
-                          int64_t from, int64_t to, uint32_t pos, struct sti_err *err);
+[[nodiscard]] int seglog_view_data_loss(const struct sti_storage_partition *part,
+                                        const struct seglog_view *view, int64_t from, int64_t to,
+                                        uint32_t pos, struct sti_err *err);
 /* Find the corrupted batch when there is no valid header at s->pos. It is the previous batch if
  * that one fails its CRC, because a wrong length or offset there misleads the iterator.
  * @return STI_OK, STI_E_WOULD_BLOCK, STI_E_IO */
-int seglog_iter_find_bad(struct seglog_view *view, const struct seglog_iter *s,
-                         struct seglog_bad_batch *out, struct sti_err *err);
+[[nodiscard]] int seglog_iter_find_bad(struct seglog_view *view, const struct seglog_iter *s,
+                                       struct seglog_bad_batch *out, struct sti_err *err);
 /* Move to the first valid batch after `bad`, and return its header.
  * @return STI_OK; STI_E_DATA_LOSS (there is none, or `offset` was skipped); STI_E_WOULD_BLOCK;
  * STI_E_IO */
-int seglog_iter_skip_bad(struct sti_storage_partition *part, struct seglog_view *view,
-                         struct seglog_iter *s, const struct seglog_bad_batch *bad, int64_t offset,
-                         struct sti_batch_header *header, struct sti_err *err);
+[[nodiscard]] int seglog_iter_skip_bad(struct sti_storage_partition *part, struct seglog_view *view,
+                                       struct seglog_iter *s, const struct seglog_bad_batch *bad,
+                                       int64_t offset, struct sti_batch_header *header,
+                                       struct sti_err *err);
 /* Read the header of the next batch, skipping corrupted ranges.
  * @return STI_OK; STI_E_END; STI_E_DATA_LOSS (as seglog_iter_skip_bad); STI_E_WOULD_BLOCK;
  *         STI_E_IO */
-int seglog_iter_next(struct sti_storage_partition *part, struct seglog_view *view,
-                     struct seglog_iter *s, int64_t offset, struct sti_batch_header *header,
-                     struct sti_err *err);
+[[nodiscard]] int seglog_iter_next(struct sti_storage_partition *part, struct seglog_view *view,
+                                   struct seglog_iter *s, int64_t offset,
+                                   struct sti_batch_header *header, struct sti_err *err);
 /* Find the position and header of the batch that contains `offset`, which is in the view.
  * @return STI_OK, STI_E_WOULD_BLOCK, STI_E_DATA_LOSS, STI_E_IO */
-int seglog_view_locate(struct sti_storage_partition *part, struct seglog_view *view, int64_t offset,
-                       uint32_t *pos, struct sti_batch_header *header, struct sti_err *err);
+[[nodiscard]] int seglog_view_locate(struct sti_storage_partition *part, struct seglog_view *view,
+                                     int64_t offset, uint32_t *pos, struct sti_batch_header *header,
+                                     struct sti_err *err);
 
 /* ---- trust.c */
 /* Check the CRC of the batch at s->pos, whose header is `header`. The first call gives the iterator
  * a large buffer, so that the following batches up to position `limit` need few system calls.
  * @param buf  NULL at first; returned: that buffer, which the caller frees
  * @return STI_OK, STI_E_WOULD_BLOCK, STI_E_DATA_LOSS, STI_E_IO */
-int seglog_iter_check(struct seglog_iter *s, struct sti_batch_header *header, uint32_t limit,
-                      uint8_t **buf, struct sti_err *err);
+[[nodiscard]] int seglog_iter_check(struct seglog_iter *s, struct sti_batch_header *header,
+                                    uint32_t limit, uint8_t **buf, struct sti_err *err);
 /* Set the trusted ranges of a view for a read of `offset`. @locks part->mu held */
 void seglog_trust_view(struct sti_storage_partition *part, const struct seglog_segment *seg,
                        int64_t offset, uint64_t now_us, struct seglog_view *view);

@@ -211,7 +211,7 @@ struct http_request {
 /* Take listener->mu. A thread that has just released it cannot pass one that waits. @locks none */
 void http_lock(struct http_listener *listener);
 /* Start the thread, and end it after it has run all jobs. @locks none */
-int http_worker_start(struct http_listener *listener, struct sti_err *err);
+[[nodiscard]] int http_worker_start(struct http_listener *listener, struct sti_err *err);
 void http_worker_stop(struct http_listener *listener);
 /* Have a job run, unless it is queued already. This fits the gateway's `wake`. @thread any */
 void http_job_post(void *job);
@@ -282,9 +282,9 @@ struct http_session *http_session_join(struct http_listener *listener,
                                        const struct sti_gateway_login *login);
 /* Open a further client of the gateway with the login of a session that has an account.
  * @return as sti_gateway.open_sibling; STI_E_UNAVAILABLE (the listener is stopping) */
-int http_session_open(const struct http_session *session,
-                      const struct sti_gateway_callbacks *callbacks, void *user,
-                      struct sti_gateway_client **out, struct sti_err *err);
+[[nodiscard]] int http_session_open(const struct http_session *session,
+                                    const struct sti_gateway_callbacks *callbacks, void *user,
+                                    struct sti_gateway_client **out, struct sti_err *err);
 /* Drop a reference. The worker frees the session after the last one. */
 void http_session_unref(struct http_session *session);
 /* Let all sessions end with their last request. */

@@ -111,8 +111,8 @@ void kafka_node_address(const struct kafka_request *request, const char **host, 
 
 /* Find the address that this client should use for a node. The host lasts as long as the request.
  * @return STI_OK; STI_E_NOT_FOUND if the node lacks this listener; STI_E_NO_MEMORY */
-int kafka_node_find(struct kafka_request *request, int32_t node_id, const char **host,
-                    int32_t *port);
+[[nodiscard]] int kafka_node_find(struct kafka_request *request, int32_t node_id, const char **host,
+                                  int32_t *port);
 
 /* ---- memory; the functions return NULL only if it has run out -------------------------------- */
 

@@ -77,17 +77,19 @@ void kafka_session_fini(struct kafka_session *session);
 /* Have the broker check the credentials.
  * @param target  the name of the request, for the audit log
  * @return as sti_broker.authenticate; STI_E_NO_MEMORY */
-int kafka_session_check(struct kafka_session *session, const char *target, struct sti_err *err);
+[[nodiscard]] int kafka_session_check(struct kafka_session *session, const char *target,
+                                      struct sti_err *err);
 
 /* Check that credentials which the broker has accepted were not revoked since. This succeeds for a
  * session without any, during a login, and after `expires_us`. @thread any
  * @return as sti_broker.authenticate */
-int kafka_session_recheck(const struct kafka_session *session, struct sti_err *err);
+[[nodiscard]] int kafka_session_recheck(const struct kafka_session *session, struct sti_err *err);
 
 /* Replace the credentials, if the broker accepts the new ones. A later login must have the same
  * principal. `mechanism` is a constant; the identity and the secret are copied.
  * @return as kafka_session_check */
-int kafka_session_login(struct kafka_session *session, const char *mechanism, const char *identity,
-                        const void *secret, uint32_t secret_len, struct sti_err *err);
+[[nodiscard]] int kafka_session_login(struct kafka_session *session, const char *mechanism,
+                                      const char *identity, const void *secret, uint32_t secret_len,
+                                      struct sti_err *err);
 
 #endif /* STREAMIT_TRANSPORT_KAFKA_SESSION_H */

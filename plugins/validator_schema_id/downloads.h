@@ -16,12 +16,13 @@ struct schema_downloads {
 
 /* Request a path below the registry's URL. It returns like https_get, but HTTP 404 is STI_OK.
  * @thread the worker's */
-int schema_registry_get(struct https_worker *worker, const struct schema_conf *conf,
-                        const char *path, struct buffer *body, struct sti_err *err);
+[[nodiscard]] int schema_registry_get(struct https_worker *worker, const struct schema_conf *conf,
+                                      const char *path, struct buffer *body, struct sti_err *err);
 
 /* Find the ids that a record's id or GUID stands for. It returns like schema_registry_get. */
-int schema_ids_get(struct https_worker *worker, const struct schema_conf *conf,
-                   const struct sti_schema_id *id, struct schema_ids *ids, struct sti_err *err);
+[[nodiscard]] int schema_ids_get(struct https_worker *worker, const struct schema_conf *conf,
+                                 const struct sti_schema_id *id, struct schema_ids *ids,
+                                 struct sti_err *err);
 
 /* Initialize downloads that are all zero. The caller starts and stops their worker, which must run
  * schema_downloads_run with them. */
@@ -31,7 +32,7 @@ void schema_downloads_fini(struct schema_downloads *downloads);
 uint32_t schema_downloads_run(void *arg);
 
 /* See `get` in streamit/schemas.h. */
-int schema_downloads_get(struct schema_downloads *downloads, const struct sti_schema_query *query,
-                         struct sti_err *err);
+[[nodiscard]] int schema_downloads_get(struct schema_downloads *downloads,
+                                       const struct sti_schema_query *query, struct sti_err *err);
 
 #endif /* STREAMIT_PLUGINS_VALIDATOR_SCHEMA_ID_DOWNLOADS_H */

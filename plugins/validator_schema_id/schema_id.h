@@ -33,7 +33,8 @@ struct schema_rules {
 };
 
 /* Parse validator.config. @return STI_OK, STI_E_INVALID_ARGUMENT */
-int schema_rules_parse(const char *config, struct schema_rules *rules, struct sti_err *err);
+[[nodiscard]] int schema_rules_parse(const char *config, struct schema_rules *rules,
+                                     struct sti_err *err);
 /* Parse a response to GET /schemas/ids/ID/versions.
  * @return SCHEMA_ACCEPTED, SCHEMA_UNKNOWN; SCHEMA_UNSURE for an empty list;
  * SCHEMA_FAILED if it is not that of a registry */

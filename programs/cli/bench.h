@@ -52,6 +52,6 @@ struct bench {
 /* Run the benchmark.
  * @return STI_OK, also after an interrupt; otherwise the first error, which is also in bench->err
  */
-int bench_run(struct bench *bench);
+[[nodiscard]] int bench_run(struct bench *bench);
 
 #endif /* STREAMIT_CLI_BENCH_H */

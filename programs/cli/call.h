@@ -12,8 +12,9 @@
 json_t *cli_call(struct cli *cli, const char *method, const ProtobufCMessage *request,
                  uint32_t flags);
 /* Like cli_call after cli_connect, for a caller that handles the error. @return as sti_admin_call */
-int cli_try_call(const struct cli *cli, const char *method, const ProtobufCMessage *request,
-                 uint32_t flags, json_t **out, struct sti_err *err);
+[[nodiscard]] int cli_try_call(const struct cli *cli, const char *method,
+                               const ProtobufCMessage *request, uint32_t flags, json_t **out,
+                               struct sti_err *err);
 
 /* Return a new object with every field of a message, under its name in the .proto file. An enum
  * becomes its name, and bytes become Base64. An absent message or member of a oneof is null. */

@@ -210,16 +210,16 @@ const char *cli_or_env(const char *option, const char *variable);
 bool cli_credentials_option(struct cli *cli, int option, const char *value, int *status);
 /* Put the options for TLS and authentication into a client's configuration.
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
-int cli_credentials_apply(const struct cli *cli, struct sti_client_config *config,
-                          struct sti_err *err);
+[[nodiscard]] int cli_credentials_apply(const struct cli *cli, struct sti_client_config *config,
+                                        struct sti_err *err);
 
 enum cli_secret { CLI_PASSWORD, CLI_NEW_PASSWORD, CLI_TOKEN, CLI_REGISTRY_PASSWORD };
 /* Get a secret from `file` ("-": standard input), else from the environment, else from a prompt.
  * @param user  for the prompt
  * @param out   returned: free it with secret_free
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
-int cli_secret_read(enum cli_secret kind, const char *file, const char *user, char **out,
-                    struct sti_err *err);
+[[nodiscard]] int cli_secret_read(enum cli_secret kind, const char *file, const char *user,
+                                  char **out, struct sti_err *err);
 /* Print a usage error for a secret that was given as an argument. Returns CLI_USAGE. */
 int cli_secret_as_argument(const struct cli *cli, enum cli_secret kind);
 
@@ -404,29 +404,31 @@ struct cli_source {
 /* True if a partition has no leader, or if its leader has not responded. */
 bool cli_partition_is_offline(const struct sti_admin_partition *partition);
 /* With until_end, set the end of one partition. */
-int cli_source_find_end(const struct cli *cli, const struct cli_source *source, int32_t partition,
-                        struct sti_err *err);
+[[nodiscard]] int cli_source_find_end(const struct cli *cli, const struct cli_source *source,
+                                      int32_t partition, struct sti_err *err);
 /* Like sti_admin_list_offset, with the isolation of the source. */
-int cli_list_offset(const struct cli *cli, const struct cli_source *source, int32_t partition,
-                    int64_t at, int64_t *offset, struct sti_err *err);
+[[nodiscard]] int cli_list_offset(const struct cli *cli, const struct cli_source *source,
+                                  int32_t partition, int64_t at, int64_t *offset,
+                                  struct sti_err *err);
 /* Set partition_count, and allocate `ends`.
  * @param out  returned: free it with sti_admin_description_free */
-int cli_source_describe(const struct cli *cli, struct cli_source *source,
-                        struct sti_admin_description **out, struct sti_err *err);
+[[nodiscard]] int cli_source_describe(const struct cli *cli, struct cli_source *source,
+                                      struct sti_admin_description **out, struct sti_err *err);
 /* Warn, and return true, if --until-end stops before an open transaction of the partition. Without
  * a warning, the result would look complete. */
 bool cli_source_warn_if_open(const struct cli_source *source,
                              const struct sti_admin_partition *partition);
 /* Fill partition_count, and `ends` for all partitions. */
-int cli_source_look_up(const struct cli *cli, struct cli_source *source, struct sti_err *err);
+[[nodiscard]] int cli_source_look_up(const struct cli *cli, struct cli_source *source,
+                                     struct sti_err *err);
 /* Return the number of records, without those that --until-end excludes. */
 size_t cli_source_before_end(const struct cli_source *source, const struct sti_records *records);
 /* Find out whether the group has committed all end offsets of `count` sources, at least one. */
-int cli_source_caught_up(const struct cli *cli, const struct cli_source *sources, size_t count,
-                         bool *caught_up, struct sti_err *err);
+[[nodiscard]] int cli_source_caught_up(const struct cli *cli, const struct cli_source *sources,
+                                       size_t count, bool *caught_up, struct sti_err *err);
 /* Pause a partition and seek back to the record after `count`, so that it is not committed. */
-int cli_rewind(struct sti_consumer *consumer, const struct sti_records *records, size_t count,
-               struct sti_err *err);
+[[nodiscard]] int cli_rewind(struct sti_consumer *consumer, const struct sti_records *records,
+                             size_t count, struct sti_err *err);
 /* Warn that records were lost after they were read, or deleted before. */
 void cli_warn_lost(const struct sti_records *records);
 
@@ -434,7 +436,7 @@ void cli_warn_lost(const struct sti_records *records);
 
 /* Find the installation prefix: the parent of this program's folder.
  * @param prefix  out: PATH_MAX bytes @return STI_OK, STI_E_IO */
-int cli_find_prefix(char *prefix, struct sti_err *err);
+[[nodiscard]] int cli_find_prefix(char *prefix, struct sti_err *err);
 
 /* ---- format.c: how consume prints a record ---- */
 
@@ -462,8 +464,9 @@ void cli_json_record(json_t *object, const struct sti_record *record);
 void cli_format_keep_apart(struct cli_format *format);
 /* Append the record of a reader, and the delimiter. It is escaped for a terminal.
  * @return STI_OK; STI_E_PRECONDITION, with nothing appended: see cli_format_keep_apart */
-int cli_format_record(const struct cli_format *format, struct buffer *out, const char *topic,
-                      int32_t partition, struct serde_reader *reader, struct sti_err *err);
+[[nodiscard]] int cli_format_record(const struct cli_format *format, struct buffer *out,
+                                    const char *topic, int32_t partition,
+                                    struct serde_reader *reader, struct sti_err *err);
 /* Append a text in the same way. */
 void cli_format_line(const struct cli_format *format, struct buffer *out,
                      const struct buffer *line);

@@ -133,7 +133,7 @@ void reader_commit_at(struct reader *r, const struct sti_assigned *offsets, size
 /* Commit the positions between two polls. The member stays in the group while its pipe is unread. */
 void reader_commit(struct reader *r);
 /* Join the group. */
-int reader_subscribe(struct reader *r, struct sti_err *err);
+[[nodiscard]] int reader_subscribe(struct reader *r, struct sti_err *err);
 /* Commit after an empty poll, and check whether --until-end is reached. */
 void reader_idle(struct reader *r);
 /* Note where a group with a filter has begun to read the partition of these records. */

@@ -50,10 +50,10 @@ struct csv_record {
 /* Take the line that `lines` has just returned.
  * @return STI_OK; STI_E_WOULD_BLOCK: it ends no row with data; STI_E_INVALID_ARGUMENT;
  * STI_E_MESSAGE_TOO_LARGE; STI_E_NO_MEMORY */
-int csv_input_add(struct csv_input *in, const struct lines *lines, const char *line, size_t len,
-                  struct csv_record *out, struct sti_err *err);
+[[nodiscard]] int csv_input_add(struct csv_input *in, const struct lines *lines, const char *line,
+                                size_t len, struct csv_record *out, struct sti_err *err);
 /* Check that the input has not ended within a row. @return STI_OK, STI_E_INVALID_ARGUMENT */
-int csv_input_end(const struct csv_input *in, struct sti_err *err);
+[[nodiscard]] int csv_input_end(const struct csv_input *in, struct sti_err *err);
 void csv_input_fini(struct csv_input *in);
 
 #endif /* STREAMIT_CLI_CSV_INPUT_H */

@@ -27,8 +27,9 @@ void csv_line_fini(struct csv_line *line);
 void csv_output_header(const struct csv_output *csv, struct csv_line *line);
 /* Write the record of a reader.
  * @return STI_OK; STI_E_PRECONDITION: a column needs JSON, and the row would lack the record's bytes */
-int csv_output_row(struct csv_output *csv, struct csv_line *line, const char *topic,
-                   int32_t partition, struct serde_reader *reader, struct sti_err *err);
+[[nodiscard]] int csv_output_row(struct csv_output *csv, struct csv_line *line, const char *topic,
+                                 int32_t partition, struct serde_reader *reader,
+                                 struct sti_err *err);
 /* After the last record, warn of the fields that none has had. NULL is allowed. */
 void csv_output_review(const struct csv_output *csv);
 

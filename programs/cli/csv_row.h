@@ -45,7 +45,7 @@ void csv_row_fini(struct csv_row *row);
 bool csv_row_add(struct csv_row *row, const char *line, size_t len, const char *ending);
 /* Initialise a row with the names of --columns. Call csv_row_fini also after an error.
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
-int csv_row_of_names(struct csv_row *row, const char *names, struct sti_err *err);
+[[nodiscard]] int csv_row_of_names(struct csv_row *row, const char *names, struct sti_err *err);
 
 /* Append a cell, in quotes if any usual reader needs them.
  * @param prefix  a character before the text, or 0 */

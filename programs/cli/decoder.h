@@ -54,11 +54,13 @@ void cli_decoder_close(struct cli_decoder *decoder);
 /* Get the registry of the options, or else that of the cluster, which needs cli_connect.
  * @return STI_OK; STI_E_UNSUPPORTED: there is none; STI_E_CONFIG: the module is not installed; the
  * error of a call to the cluster @thread any */
-int cli_decoder_registry(const struct cli_decoder *decoder, const struct registry_module **module,
-                         struct registry **registry, struct sti_err *err);
+[[nodiscard]] int cli_decoder_registry(const struct cli_decoder *decoder,
+                                       const struct registry_module **module,
+                                       struct registry **registry, struct sti_err *err);
 /* Get a schema from that registry, as registry_module.find does. @thread any */
-int cli_decoder_find(const struct cli_decoder *decoder, const struct sti_schema_id *id,
-                     struct serde_schema **out, struct sti_err *err);
+[[nodiscard]] int cli_decoder_find(const struct cli_decoder *decoder,
+                                   const struct sti_schema_id *id, struct serde_schema **out,
+                                   struct sti_err *err);
 /* Make a reader for one thread, which ends with serde_reader_fini. It may wait for the registry. */
 struct serde_reader cli_decoder_reader(struct cli_decoder *decoder);
 

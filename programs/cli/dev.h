@@ -65,7 +65,7 @@ void dev_set(struct dev *dev, const char *path, const char *value);
 const char *dev_listener_option(struct dev *dev, int listener, const char *option);
 /* Lock the folder, reserve the ports, and write the configurations. No other thread may exist yet.
  * @return STI_OK, STI_E_IN_USE (a port or the folder), STI_E_INVALID_ARGUMENT, STI_E_IO */
-int dev_setup(struct dev *dev, struct sti_err *err);
+[[nodiscard]] int dev_setup(struct dev *dev, struct sti_err *err);
 /* Unlock the folder, and delete it if it is temporary. No node may run. */
 void dev_release_folder(struct dev *dev);
 
@@ -76,22 +76,23 @@ bool dev_is_cancelled(const struct dev *dev);
 /* True if the node's process has not ended. */
 bool dev_is_running(struct dev_node *node);
 /* Describe how a node has ended, and set dev->failed. Returns STI_E_UNAVAILABLE. */
-int dev_exit_error(struct dev *dev, const struct dev_node *node, struct sti_err *err);
+[[nodiscard]] int dev_exit_error(struct dev *dev, const struct dev_node *node, struct sti_err *err);
 /* Start one node, or all for NULL, unless they run, and wait until they accept connections. If all
  * nodes then run, also wait until the cluster tolerates the loss of one.
  * @return STI_OK, STI_E_UNAVAILABLE (a node has ended), STI_E_TIMED_OUT, STI_E_CANCELLED, STI_E_IO;
  * the error of a refused login, or of dev_check_ports */
-int dev_start(struct dev *dev, const struct dev_node *only, struct sti_err *err);
+[[nodiscard]] int dev_start(struct dev *dev, const struct dev_node *only, struct sti_err *err);
 /* Create the users, after the first start. @return as sti_admin_create_user */
-int dev_create_users(struct dev *dev, struct sti_err *err);
+[[nodiscard]] int dev_create_users(struct dev *dev, struct sti_err *err);
 /* Send a signal to one node, or to all for NULL, and wait for their end. SIGKILL follows at the
  * timeout. @return STI_OK; STI_E_UNAVAILABLE if a graceful shutdown has failed */
-int dev_stop(struct dev *dev, const struct dev_node *only, int signo, struct sti_err *err);
+[[nodiscard]] int dev_stop(struct dev *dev, const struct dev_node *only, int signo,
+                           struct sti_err *err);
 
 /* ---- dev_ports.c ---- */
 
 /* Set node->other_ports of a node that is ready, and warn of ports that other machines can reach.
  * @return STI_OK; STI_E_PRECONDITION if the user has not asked for such a port */
-int dev_check_ports(struct dev *dev, struct dev_node *node, struct sti_err *err);
+[[nodiscard]] int dev_check_ports(struct dev *dev, struct dev_node *node, struct sti_err *err);
 
 #endif /* STREAMIT_CLI_DEV_H */

@@ -9,6 +9,7 @@
  * @param out   returned: {"cluster_id": ID, "urls": [URL, ...], "has_more": whether a larger `skip`
  *              asks another node}, the most likely URL first; or NULL
  * @return STI_OK; STI_E_UNSUPPORTED: the node has no registry; as sti_admin_call @thread any */
-int cli_registry_locate(const struct cli *cli, size_t skip, json_t **out, struct sti_err *err);
+[[nodiscard]] int cli_registry_locate(const struct cli *cli, size_t skip, json_t **out,
+                                      struct sti_err *err);
 
 #endif /* STREAMIT_CLI_DISCOVERY_H */

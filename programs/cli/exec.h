@@ -16,8 +16,8 @@ enum {
  * killed meanwhile. It has a session of its own, so Ctrl-C does not reach it.
  * @return STI_OK: it has read all input, and exited with status 0; STI_E_TIMED_OUT: it was killed
  * after `timeout_ms`; STI_E_IO @thread any */
-int cli_exec_run(const char *command, const uint8_t *input, size_t len, uint32_t timeout_ms,
-                 struct sti_err *err);
+[[nodiscard]] int cli_exec_run(const char *command, const uint8_t *input, size_t len,
+                               uint32_t timeout_ms, struct sti_err *err);
 
 /* Send SIGTERM to all processes of the running commands. A signal handler may call this. */
 void cli_exec_terminate_all(void);

@@ -80,13 +80,14 @@ struct input {
 /* Open the input. Call input_close even after an error.
  * @param record_max  limit of a record's key and value together, in bytes
  * @return as lines_open */
-int input_open(struct input *input, const struct input_options *options, size_t record_max,
-               struct sti_err *err);
+[[nodiscard]] int input_open(struct input *input, const struct input_options *options,
+                             size_t record_max, struct sti_err *err);
 /* Get the next record, which is borrowed until the next call. Its partition is STI_PARTITION_ANY
  * unless keep_partitions is set.
  * @return as lines_next; STI_E_WOULD_BLOCK also for a line without a record;
  * STI_E_INVALID_ARGUMENT (malformed); the errors of find_schema and get_schema */
-int input_next(struct input *input, struct sti_producer_record *record, struct sti_err *err);
+[[nodiscard]] int input_next(struct input *input, struct sti_producer_record *record,
+                             struct sti_err *err);
 /* Close the input and free its memory. */
 void input_close(struct input *input);
 

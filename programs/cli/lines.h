@@ -44,11 +44,13 @@ struct lines {
 /* Open a file, or standard input for "-".
  * @return STI_OK, STI_E_NOT_FOUND, STI_E_PERMISSION_DENIED, STI_E_INVALID_ARGUMENT (a directory),
  * STI_E_IO */
-int lines_open(struct lines *lines, const char *path, size_t line_max, struct sti_err *err);
+[[nodiscard]] int lines_open(struct lines *lines, const char *path, size_t line_max,
+                             struct sti_err *err);
 /* Get the next line, which is borrowed until the next call.
  * @return STI_OK; STI_E_END; STI_E_WOULD_BLOCK (no input for 100 ms, or a signal; call again);
  * STI_E_MESSAGE_TOO_LARGE; STI_E_INVALID_ARGUMENT (a refused file); STI_E_IO; STI_E_NO_MEMORY */
-int lines_next(struct lines *lines, const uint8_t **line, size_t *len, struct sti_err *err);
+[[nodiscard]] int lines_next(struct lines *lines, const uint8_t **line, size_t *len,
+                             struct sti_err *err);
 /* Prefix an error's message with the file name and the number of the last line. Returns `code`. */
 int lines_wrap_error(const struct lines *lines, int code, struct sti_err *err);
 /* Close the file and free the buffer. */

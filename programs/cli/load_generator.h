@@ -14,7 +14,7 @@ struct load_values {
 
 /* Create the pool for values of `size` bytes.
  * @return STI_OK, STI_E_NO_MEMORY */
-int load_values_init(struct load_values *values, size_t size, struct sti_err *err);
+[[nodiscard]] int load_values_init(struct load_values *values, size_t size, struct sti_err *err);
 /* Return the next value, which is borrowed until load_values_fini. */
 const uint8_t *load_values_next(struct load_values *values);
 /* Free the pool; call it for only one of the copies. A zeroed struct is allowed. */

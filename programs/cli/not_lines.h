@@ -26,6 +26,6 @@ struct not_lines {
 };
 
 /* Check the next line, as lines.inspect does. `arg` is a struct not_lines. */
-int not_lines_inspect(void *arg, const char *line, size_t len, struct sti_err *err);
+[[nodiscard]] int not_lines_inspect(void *arg, const char *line, size_t len, struct sti_err *err);
 
 #endif /* STREAMIT_CLI_NOT_LINES_H */

@@ -54,12 +54,13 @@ bool selection_is_left_to_group(const struct selection *selection);
 /* Find the topics and their partitions, with the ends of --until-end and the starts.
  * @return STI_OK; STI_E_UNKNOWN_TOPIC (a name, or nothing matches and the read has an end);
  * STI_E_UNKNOWN_PARTITION; a request error */
-int selection_look_up(struct selection *selection, struct sti_err *err);
+[[nodiscard]] int selection_look_up(struct selection *selection, struct sti_err *err);
 /* Find the source of a topic. @return NULL if it was not selected at the start @thread any */
 const struct cli_source *selection_source(const struct selection *selection, const char *topic);
 /* Look up the end of a partition, and outside a group its start.
  * @param from  in place of selection->from @thread any, but one for each partition */
-int selection_locate(const struct selection *selection, const struct sti_assigned *from,
-                     struct selected_partition *partition, struct sti_err *err);
+[[nodiscard]] int selection_locate(const struct selection *selection,
+                                   const struct sti_assigned *from,
+                                   struct selected_partition *partition, struct sti_err *err);
 
 #endif /* STREAMIT_CLI_SELECTION_H */

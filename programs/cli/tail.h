@@ -19,12 +19,12 @@ struct tail_range {
 
 /* Call `visit` for each record of a range, which it borrows.
  * @return STI_OK, or an error of sti_consumer_new or sti_consumer_poll @thread any */
-int tail_read(struct sti_client *client, const struct tail_range *range,
-              void (*visit)(void *arg, const struct sti_record *record), void *arg,
-              struct sti_err *err);
+[[nodiscard]] int tail_read(struct sti_client *client, const struct tail_range *range,
+                            void (*visit)(void *arg, const struct sti_record *record), void *arg,
+                            struct sti_err *err);
 /* Find the offset from which a range has `count` records, or its begin if it has fewer.
  * @return as tail_read @thread any */
-int tail_find(struct sti_client *client, const struct tail_range *range, int64_t count,
-              int64_t *offset, struct sti_err *err);
+[[nodiscard]] int tail_find(struct sti_client *client, const struct tail_range *range,
+                            int64_t count, int64_t *offset, struct sti_err *err);
 
 #endif /* STREAMIT_CLI_TAIL_H */

@@ -99,7 +99,7 @@ void conform_stop(struct conform *conform);
 
 /* Like conform_start, but an error is returned.
  * @return STI_OK, or the status of the failed start */
-int conform_try_start(struct conform *conform);
+[[nodiscard]] int conform_try_start(struct conform *conform);
 
 /* Skip the case unless the plugin has STI_PLUGIN_LIVE. */
 void conform_need_live(void);

@@ -5,7 +5,7 @@
 #include "kernel/node.h"
 
 /* The function kernel_node_args.kafka_variables. Main thread. */
-int kafka_variables(struct kernel_config *config, bool apply, struct kernel_log *log,
-                    struct sti_err *err);
+[[nodiscard]] int kafka_variables(struct kernel_config *config, bool apply, struct kernel_log *log,
+                                  struct sti_err *err);
 
 #endif /* STREAMIT_DAEMON_KAFKA_VARIABLES_H */

@@ -351,7 +351,7 @@ void state_unlock(void);
 /* ---- metrics.c ---- */
 
 /* Serve /metrics on a thread of its own, if --metrics is given. Call both without state_lock. */
-int metrics_open(struct mirror *m, struct sti_err *err);
+[[nodiscard]] int metrics_open(struct mirror *m, struct sti_err *err);
 void metrics_close(struct mirror *m);
 
 /* ---- verify.c ---- */
@@ -370,7 +370,7 @@ bool tombstones_note_gap(const struct mirror *m, struct partition *part);
 /* True if a running partition must start again for a comparison that was put off. */
 bool tombstones_are_due(const struct mirror *m, const struct partition *part);
 /* Part of copy_start: compare the keys of both logs, if the copy may have missed a tombstone. */
-int tombstones_check(struct mirror *m, struct partition *part, struct sti_err *err);
+[[nodiscard]] int tombstones_check(struct mirror *m, struct partition *part, struct sti_err *err);
 
 /* ---- plugin_topics.c ---- */
 
@@ -402,21 +402,24 @@ void report_progress(const struct mirror *m, bool is_last);
 /* ---- source.c ---- */
 
 /* Create the clients of the source. Call source_close also after an error. */
-int source_open(struct mirror *m, struct sti_err *err);
+[[nodiscard]] int source_open(struct mirror *m, struct sti_err *err);
 void source_close(struct source *source);
 /* Replace the consumer and the verifier by new clients. No topic handle or message may exist.
  * After an error the old ones stay. */
-int source_replace(struct mirror *m, struct fetch_limits fetch, struct sti_err *err);
+[[nodiscard]] int source_replace(struct mirror *m, struct fetch_limits fetch, struct sti_err *err);
 /* Create another client, which the caller destroys. Needs no lock. */
-int source_client_new(const struct source *source, rd_kafka_t **out, struct sti_err *err);
+[[nodiscard]] int source_client_new(const struct source *source, rd_kafka_t **out,
+                                    struct sti_err *err);
 /* Like source_client_new, for a client that reads whole partitions with read_committed. */
-int source_reader_new(const struct source *source, rd_kafka_t **out, struct sti_err *err);
+[[nodiscard]] int source_reader_new(const struct source *source, rd_kafka_t **out,
+                                    struct sti_err *err);
 /* Read a partition to its end with such a client. Call it without state_lock. */
-int source_scan(const struct mirror *m, rd_kafka_t *client, struct scan *scan, struct sti_err *err);
+[[nodiscard]] int source_scan(const struct mirror *m, rd_kafka_t *client, struct scan *scan,
+                              struct sti_err *err);
 /* False while the clients of the previous replacement are still closing. */
 bool source_can_replace(struct source *source);
 /* Convert an error of librdkafka. @param what  the topic, group or request that has failed */
-int source_error(rd_kafka_resp_err_t code, const char *what, struct sti_err *err);
+[[nodiscard]] int source_error(rd_kafka_resp_err_t code, const char *what, struct sti_err *err);
 /* How long a request to the source may take. */
 int source_timeout_ms(const struct mirror *m);
 /* The timeout of a round's requests for metadata, offsets and settings. librdkafka waits all of it
@@ -425,25 +428,26 @@ int source_timeout_ms(const struct mirror *m);
 int source_discovery_timeout_ms(const struct mirror *m);
 /* Wait for the result of an admin request, and destroy its queue. The caller destroys *out, also
  * after an error. Call it without state_lock. */
-int source_await(rd_kafka_queue_t *queue, int timeout_ms, const char *what, rd_kafka_event_t **out,
-                 struct sti_err *err);
+[[nodiscard]] int source_await(rd_kafka_queue_t *queue, int timeout_ms, const char *what,
+                               rd_kafka_event_t **out, struct sti_err *err);
 /* Ask all brokers for their consumer groups. The caller destroys *out, also after an error. */
-int source_groups_list(struct mirror *m, rd_kafka_event_t **out, struct sti_err *err);
+[[nodiscard]] int source_groups_list(struct mirror *m, rd_kafka_event_t **out, struct sti_err *err);
 /* Call this after a failed or incomplete list. librdkafka asks every broker that a client has ever
  * known, so only a new client stops waiting for one that has left the cluster. */
 void source_lister_close(struct source *source);
 /* Create the client `offsets`, unless it exists. `group` is any group that is copied. */
-int source_offsets_open(struct source *source, const char *group, struct sti_err *err);
+[[nodiscard]] int source_offsets_open(struct source *source, const char *group,
+                                      struct sti_err *err);
 /* Call this after a failed request. librdkafka keeps asking a broker that was the coordinator of a
  * group, so only a new client finds the current one. */
 void source_offsets_close(struct source *source);
 /* Update the source offsets of all partitions that have a leader. */
-int source_offsets_update(struct mirror *m, struct sti_err *err);
+[[nodiscard]] int source_offsets_update(struct mirror *m, struct sti_err *err);
 /* Count a message that was taken from the queue. */
 void source_consumed(struct mirror *m, const rd_kafka_message_t *message);
 /* Convert a message. `out` is valid as long as the message, and until the next call. */
-int source_record(struct mirror *m, const rd_kafka_message_t *message, struct sti_record *out,
-                  struct sti_err *err);
+[[nodiscard]] int source_record(struct mirror *m, const rd_kafka_message_t *message,
+                                struct sti_record *out, struct sti_err *err);
 
 /* ---- target.c ---- */
 
@@ -454,28 +458,31 @@ static inline struct sample sample_of(const struct sti_record *record)
     return (struct sample){record->offset, record_digest(record), record->timestamp};
 }
 /* Read a partition of the target up to the offset `end`. Call it without state_lock. */
-int target_scan(const struct mirror *m, struct scan *scan, int64_t end, struct sti_err *err);
+[[nodiscard]] int target_scan(const struct mirror *m, struct scan *scan, int64_t end,
+                              struct sti_err *err);
 /* Read `start`, `end` and `last` of a stopped partition from the target. */
-int target_read_end(struct mirror *m, struct partition *part, struct sti_err *err);
+[[nodiscard]] int target_read_end(struct mirror *m, struct partition *part, struct sti_err *err);
 /* Read `first`: the first record from the offset `from` on, if that is before `last`. */
-int target_read_first(struct mirror *m, struct partition *part, int64_t from, struct sti_err *err);
+[[nodiscard]] int target_read_first(struct mirror *m, struct partition *part, int64_t from,
+                                    struct sti_err *err);
 /* Start the append of the offsets from part->end to `end`, after waiting for the previous one.
  * `run` has their records, or is NULL. There are at most 2^31 such offsets. Sends nothing if the
  * partition stops during the wait. */
-int target_send(struct mirror *m, struct partition *part, const struct run *run, int64_t end,
-                struct sti_err *err);
+[[nodiscard]] int target_send(struct mirror *m, struct partition *part, const struct run *run,
+                              int64_t end, struct sti_err *err);
 /* Wait for the append in flight, if there is one. If it is slow, stop the partition instead. After
  * an error, part->end must be read again. Only the thread that copies records calls this and
  * target_send. */
-int target_wait(struct mirror *m, struct partition *part, struct sti_err *err);
+[[nodiscard]] int target_wait(struct mirror *m, struct partition *part, struct sti_err *err);
 /* Append batches without records until the log ends at `end` or later, and wait for them. No append
  * may be in flight. */
-int target_skip(struct mirror *m, struct partition *part, int64_t end, struct sti_err *err);
+[[nodiscard]] int target_skip(struct mirror *m, struct partition *part, int64_t end,
+                              struct sti_err *err);
 
 /* ---- copy.c ---- */
 
 /* Compare the offsets of a partition in both clusters, and begin to fetch it. */
-int copy_start(struct mirror *m, struct partition *part, struct sti_err *err);
+[[nodiscard]] int copy_start(struct mirror *m, struct partition *part, struct sti_err *err);
 /* True if the thread that copies still uses a partition, so that it cannot be started or freed. */
 bool copy_is_using(const struct mirror *m, const struct partition *part);
 /* Stop fetching a partition, if it is running. The next round starts it again. */
@@ -485,11 +492,11 @@ void copy_suspend(struct partition *part);
 /* Compare a suspended partition again, and continue its copy. That needs no round. */
 void copy_resume(struct mirror *m, struct partition *part);
 /* Delete the records of the target that the source has deleted. */
-int copy_log_start(struct mirror *m, struct partition *part, struct sti_err *err);
+[[nodiscard]] int copy_log_start(struct mirror *m, struct partition *part, struct sti_err *err);
 /* Compare a sample with the first record that a fetch from its offset has returned, or with
  * NULL. */
-int sample_compare(const struct partition *part, struct sample *sample,
-                   const struct sti_record *record, struct sti_err *err);
+[[nodiscard]] int sample_compare(const struct partition *part, struct sample *sample,
+                                 const struct sti_record *record, struct sti_err *err);
 /* The thread that copies records, until the program ends. @param arg  the mirror */
 void *copy_thread(void *arg);
 
@@ -498,11 +505,11 @@ void *copy_thread(void *arg);
 /* True if a topic of the target has append.mode=mirror. */
 bool settings_is_copy(const struct sti_admin_description *target);
 /* Create the topic in the target, or bring its partitions and settings up to date. */
-int settings_sync(struct mirror *m, struct topic *topic, struct sti_err *err);
+[[nodiscard]] int settings_sync(struct mirror *m, struct topic *topic, struct sti_err *err);
 /* Warn of a temporary error, or stop the topic for any other. STI_OK is ignored. */
 void topic_error(struct mirror *m, struct topic *topic, int rc, const struct sti_err *err);
 /* Read the topics, partitions and offsets of the source. */
-int topics_discover(struct mirror *m, struct sti_err *err);
+[[nodiscard]] int topics_discover(struct mirror *m, struct sti_err *err);
 /* Replace the clients of the source if link.c asks for other limits. */
 void topics_fit_link(struct mirror *m);
 /* The number of partitions in all selected topics. */

@@ -16,11 +16,11 @@
  * thread that copies records calls it.
  * @return STI_OK; STI_E_ALREADY_EXISTS if an ID may mean another schema in the target; or why a
  * topic _schemas cannot be read */
-int schemas_check_record(struct mirror *m, struct partition *part, const struct sti_record *record,
-                         struct sti_err *err);
+[[nodiscard]] int schemas_check_record(struct mirror *m, struct partition *part,
+                                       const struct sti_record *record, struct sti_err *err);
 /* Check that the target has every ID of the source, with the same schema. Call it without
  * state_lock. @return as above */
-int schemas_check_all(struct mirror *m, struct sti_err *err);
+[[nodiscard]] int schemas_check_all(struct mirror *m, struct sti_err *err);
 void schemas_free(struct mirror *m);
 
 #endif /* STREAMIT_MIRROR_SCHEMAS_H */

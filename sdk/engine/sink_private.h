@@ -95,6 +95,6 @@ void sti_sink_report(struct sti_sink *sink);
 void sti_sink_topic_names(const char *expression, void (*visit)(void *ctx, const char *name),
                           void *ctx);
 /* Look for the usual mistakes in `topics`. @return STI_OK, STI_E_CONFIG */
-int sti_sink_topics_check(const struct sti_sink_conf *conf, struct sti_err *err);
+[[nodiscard]] int sti_sink_topics_check(const struct sti_sink_conf *conf, struct sti_err *err);
 
 #endif /* STREAMIT_ENGINE_SINK_PRIVATE_H */

@@ -67,14 +67,16 @@ struct group_offset_query *group_query_new(struct group_shard *shard, size_t ent
                                            void (*done)(struct group_offset_query *query));
 /* Like group_query_new, for a query that counts for a client and takes its turns. After STI_OK the
  * query must be sent. @return STI_OK, STI_E_THROTTLED, STI_E_UNAVAILABLE */
-int group_query_open(struct group_shard *shard, const struct sti_request *request, size_t entries,
-                     size_t text_len, void (*done)(struct group_offset_query *query),
-                     struct group_offset_query **query, uint32_t *retry_after_ms,
-                     struct sti_err *err);
+[[nodiscard]] int group_query_open(struct group_shard *shard, const struct sti_request *request,
+                                   size_t entries, size_t text_len,
+                                   void (*done)(struct group_offset_query *query),
+                                   struct group_offset_query **query, uint32_t *retry_after_ms,
+                                   struct sti_err *err);
 /* Like group_query_open for a call that waits for the query, and becomes its `user`. */
-int group_query_for(struct group_shard *shard, struct sti_group_call *call, size_t entries,
-                    size_t text_len, void (*done)(struct group_offset_query *query),
-                    struct group_offset_query **query, struct sti_err *err);
+[[nodiscard]] int group_query_for(struct group_shard *shard, struct sti_group_call *call,
+                                  size_t entries, size_t text_len,
+                                  void (*done)(struct group_offset_query *query),
+                                  struct group_offset_query **query, struct sti_err *err);
 /* Free a query of group_query_open or group_query_for. */
 void group_query_free(struct group_offset_query *query);
 /* Copy a name into the query, and return the copy. */

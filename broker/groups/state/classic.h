@@ -130,25 +130,29 @@ uint64_t group_pending_expire(struct consumer_group *group, uint64_t now_us);
 
 /* Find the member that a call names. `group` may be NULL or of any kind; `instance_id` may be "".
  * @return STI_OK, STI_E_UNKNOWN_MEMBER, STI_E_FENCED (the instance id has another member id) */
-int group_find_named(const struct consumer_group *group, const char *member_id,
-                     const char *instance_id, struct group_member **out, struct sti_err *err);
+[[nodiscard]] int group_find_named(const struct consumer_group *group, const char *member_id,
+                                   const char *instance_id, struct group_member **out,
+                                   struct sti_err *err);
 /* Like group_find_named, but only classic members are known. */
-int group_classic_find(const struct consumer_group *group, const char *member_id,
-                       const char *instance_id, struct group_member **out, struct sti_err *err);
+[[nodiscard]] int group_classic_find(const struct consumer_group *group, const char *member_id,
+                                     const char *instance_id, struct group_member **out,
+                                     struct sti_err *err);
 /* Like group_classic_find. Also check the generation, and renew the session.
  * @return also STI_E_STALE_EPOCH */
-int group_classic_touch(const struct consumer_group *group, const char *member_id,
-                        const char *instance_id, int32_t generation, uint64_t now_us,
-                        struct group_member **out, struct sti_err *err);
+[[nodiscard]] int group_classic_touch(const struct consumer_group *group, const char *member_id,
+                                      const char *instance_id, int32_t generation, uint64_t now_us,
+                                      struct group_member **out, struct sti_err *err);
 /* Check the commit of a classic member. It may then commit any partition.
  * @return as group_classic_touch, and STI_E_REBALANCE_IN_PROGRESS (it has no assignment yet) */
-int group_classic_check_commit(const struct consumer_group *group, const char *member_id,
-                               const char *instance_id, int32_t generation, uint64_t now_us,
-                               struct sti_err *err);
+[[nodiscard]] int group_classic_check_commit(const struct consumer_group *group,
+                                             const char *member_id, const char *instance_id,
+                                             int32_t generation, uint64_t now_us,
+                                             struct sti_err *err);
 /* Check that a JOIN has a protocol in common with all other classic members. `group` may be NULL.
  * @return STI_OK, STI_E_PRECONDITION, STI_E_UNAVAILABLE (only a rebalance can show that) */
-int group_classic_check_protocols(const struct consumer_group *group,
-                                  const struct sti_group_classic *call, struct sti_err *err);
+[[nodiscard]] int group_classic_check_protocols(const struct consumer_group *group,
+                                                const struct sti_group_classic *call,
+                                                struct sti_err *err);
 /* Process a JOIN that has passed all checks, and start a rebalance if one is needed.
  * @param member  the member, or the static member to replace, or NULL; out: the member
  * @return false if memory has run out */

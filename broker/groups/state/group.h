@@ -407,9 +407,10 @@ struct group_member *group_find_caller(const struct consumer_group *group,
  * becomes unknown; the caller responds to a waiting poll of the predecessor
  * @param payer  the caller, who becomes the owner of the member
  * @return STI_OK, STI_E_UNKNOWN_MEMBER, STI_E_FENCED, STI_E_NO_MEMORY */
-int group_member_poll(struct consumer_group *group, const struct sti_group_poll *call,
-                      const struct group_times *times, const char *new_id,
-                      struct pool_account *payer, struct group_member **out, struct sti_err *err);
+[[nodiscard]] int group_member_poll(struct consumer_group *group, const struct sti_group_poll *call,
+                                    const struct group_times *times, const char *new_id,
+                                    struct pool_account *payer, struct group_member **out,
+                                    struct sti_err *err);
 /* Replace the rack of a member. It has none if `rack` is "". */
 void group_set_rack(struct group_member *member, const char *rack);
 /* The regular expression of a subscription, or NULL. */

@@ -25,7 +25,7 @@ enum {
     DATA_VERSION = 1
 };
 
-static inline int malformed(struct sti_err *err, const char *what)
+[[nodiscard]] static inline int malformed(struct sti_err *err, const char *what)
 {
     return sti_err_set(err, STI_E_CORRUPT_BATCH, "a record of a consumer group is malformed: %s",
                        what);
@@ -89,8 +89,8 @@ void *group_pointers_fit(void *array, uint32_t count);
 void group_classic_encode(struct buffer *out, const struct consumer_group *group);
 /* Read the rest of that value into a group without members. After an error, the caller removes the
  * members. @param epoch  out: the group epoch @return as group_read_record */
-int group_classic_decode(const struct group_table *table, struct consumer_group *group,
-                         const char *protocol_type, struct cursor *in, int32_t *epoch,
-                         struct sti_err *err);
+[[nodiscard]] int group_classic_decode(const struct group_table *table,
+                                       struct consumer_group *group, const char *protocol_type,
+                                       struct cursor *in, int32_t *epoch, struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_GROUPS_STATE_INTERNAL_H */

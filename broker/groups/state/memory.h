@@ -49,12 +49,13 @@ struct group_charge {
 
 /* Check that `account` has room to pay `bytes` in the place of `charge`, which may be NULL.
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED */
-int group_check_room(const struct group_charge *charge, struct pool_account *account, size_t bytes,
-                     struct sti_err *err);
+[[nodiscard]] int group_check_room(const struct group_charge *charge, struct pool_account *account,
+                                   size_t bytes, struct sti_err *err);
 /* Like group_check_room, for retained state of the client of `payer`.
  * @param in_use  its group has members: see broker_charge_in_use */
-int group_check_retained(const struct group_charge *charge, struct pool_account *payer,
-                         size_t bytes, bool in_use, struct sti_err *err);
+[[nodiscard]] int group_check_retained(const struct group_charge *charge,
+                                       struct pool_account *payer, size_t bytes, bool in_use,
+                                       struct sti_err *err);
 /* Like group_charge_set, for retained state of the client of `payer`. */
 void group_charge_retained(struct group_charge *charge, struct pool_account *payer, size_t bytes);
 /* Replace a charge, even beyond the limits. */

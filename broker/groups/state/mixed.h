@@ -22,7 +22,8 @@ bool group_mixed_subscription(const struct consumer_group *group, const struct g
                               struct group_consumer_subscription *out);
 /* Check that the server can take over the assignment of a stable classic group of consumers.
  * @param names_max  the limit on the topics of a member @return STI_OK, STI_E_PRECONDITION */
-int group_mixed_check(const struct consumer_group *group, uint32_t names_max, struct sti_err *err);
+[[nodiscard]] int group_mixed_check(const struct consumer_group *group, uint32_t names_max,
+                                    struct sti_err *err);
 /* Make a group server-driven that has passed this check. Each member keeps the partitions that it
  * may be reading. The caller has given the members their subscriptions. */
 void group_mixed_begin(struct consumer_group *group, uint64_t now_us);

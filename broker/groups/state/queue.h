@@ -87,8 +87,8 @@ void group_queue_encode(struct buffer *out, const struct group_queue_record *rec
 /* Validate and decode an encoding.
  * @param ranges  out: the memory of state.ranges, which the caller frees, also after an error. With
  * NULL, the ranges are only validated. @return STI_OK, STI_E_CORRUPT_BATCH, STI_E_NO_MEMORY */
-int group_queue_decode(const void *data, size_t len, struct group_queue_record *out,
-                       struct group_queue_range **ranges);
+[[nodiscard]] int group_queue_decode(const void *data, size_t len, struct group_queue_record *out,
+                                     struct group_queue_range **ranges);
 /* Get the record of a partition. `ranges` and the result are as above, but `ranges` is required.
  * The ranges include those of the shelf, so the record has none. */
 int group_queue_get(const struct group_partition *p, struct group_queue_record *out,

@@ -83,25 +83,28 @@ static inline void get_name(struct cursor *in, char name[GROUP_NAME_MAX + 1])
  * @param group  the group of that name, for the owners; may be NULL
  * @param txn  the charge of a commit in a transaction, else NULL
  * @return STI_OK, STI_E_NO_MEMORY, or an error of sti_batch_builder_append */
-int group_write_offset(struct sti_batch_builder *builder, const char *name,
-                       const struct consumer_group *group, const struct sti_group_row *entry,
-                       const struct group_charge *txn, int64_t now_ms, struct sti_err *err);
+[[nodiscard]] int group_write_offset(struct sti_batch_builder *builder, const char *name,
+                                     const struct consumer_group *group,
+                                     const struct sti_group_row *entry,
+                                     const struct group_charge *txn, int64_t now_ms,
+                                     struct sti_err *err);
 /* Append the record of a group that has changed, and those of its parts that are not stored yet.
  * @return as group_write_offset */
-int group_write_group(struct sti_batch_builder *builder, struct consumer_group *group,
-                      int64_t now_ms, struct sti_err *err);
+[[nodiscard]] int group_write_group(struct sti_batch_builder *builder, struct consumer_group *group,
+                                    int64_t now_ms, struct sti_err *err);
 /* Append the tombstones of a group without members. @return as group_write_offset */
-int group_write_tombstone(struct sti_batch_builder *builder, const struct consumer_group *group,
-                          int64_t now_ms, struct sti_err *err);
+[[nodiscard]] int group_write_tombstone(struct sti_batch_builder *builder,
+                                        const struct consumer_group *group, int64_t now_ms,
+                                        struct sti_err *err);
 /* Apply a record to the table. Groups, topics and partitions are created as needed.
  * Those that earlier records have emptied may be freed.
  * @return STI_OK; STI_E_UNSUPPORTED (unknown kind or version; nothing changes); STI_E_CORRUPT_BATCH
  * (an offset keeps its value, a group loses its members); STI_E_NO_MEMORY */
-int group_read_record(struct group_table *table, const struct sti_record *record,
-                      struct sti_err *err);
+[[nodiscard]] int group_read_record(struct group_table *table, const struct sti_record *record,
+                                    struct sti_err *err);
 /* End a load. Until then, a topic can have partitions beyond its `count`.
  * @return STI_OK, STI_E_NO_MEMORY */
-int group_read_end(struct group_table *table, struct sti_err *err);
+[[nodiscard]] int group_read_end(struct group_table *table, struct sti_err *err);
 
 /* The record of an offset in a transaction. The pointers are borrowed from the table or the
  * record. */
@@ -112,7 +115,7 @@ struct group_txn_offset {
 };
 /* Decode such a record, and create its partition. The offset of the partition stays.
  * @return as group_read_record */
-int group_read_txn_offset(struct group_table *table, const struct sti_record *record,
-                          struct group_txn_offset *out, struct sti_err *err);
+[[nodiscard]] int group_read_txn_offset(struct group_table *table, const struct sti_record *record,
+                                        struct group_txn_offset *out, struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_GROUPS_STATE_RECORDS_H */

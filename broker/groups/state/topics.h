@@ -10,8 +10,8 @@ struct group_topic *group_find_topic(const struct consumer_group *group, const c
 struct group_partition *group_find_partition(const struct consumer_group *group, const char *topic,
                                              const uint8_t topic_id[16], int32_t index);
 /* Check that `payer` has room for group_topic_put. @return STI_OK, STI_E_RESOURCE_EXHAUSTED */
-int group_topic_check(const struct consumer_group *group, const char *name, int32_t count,
-                      struct pool_account *payer, struct sti_err *err);
+[[nodiscard]] int group_topic_check(const struct consumer_group *group, const char *name,
+                                    int32_t count, struct pool_account *payer, struct sti_err *err);
 /* Add a topic, or grow it to `count` partitions; `payer` then becomes its owner.
  * @return NULL if memory has run out */
 struct group_topic *group_topic_put(struct consumer_group *group, const char *name,
@@ -54,15 +54,15 @@ void group_mark_subscribed(struct consumer_group *group);
 const char *group_assignor_of(const struct consumer_group *group);
 /* Call the assignment plugin, and set the target of every partition.
  * @return STI_OK, or the error of the plugin */
-int group_assign(struct consumer_group *group, const struct sti_binding *assignment,
-                 struct sti_err *err);
+[[nodiscard]] int group_assign(struct consumer_group *group, const struct sti_binding *assignment,
+                               struct sti_err *err);
 /* The steps of group_assign, for a plugin that runs on another thread. The input is a copy, so the
  * group may change or be freed meanwhile. The caller frees it with group_assignment_free. */
 struct group_assignment *group_assignment_new(const struct consumer_group *group);
 void group_assignment_free(struct group_assignment *in);
 /* Call the plugin. @return its status @thread any */
-int group_assignment_run(struct group_assignment *in, const struct sti_binding *assignment,
-                         struct sti_err *err);
+[[nodiscard]] int group_assignment_run(struct group_assignment *in,
+                                       const struct sti_binding *assignment, struct sti_err *err);
 /* Set the targets whose members and topics still exist. The group is `stale` if it has changed. */
 void group_assignment_apply(const struct group_assignment *in, struct consumer_group *group);
 /* Move partitions towards their targets: revoke them, and assign those that are free. */

@@ -48,8 +48,8 @@ bool group_has_old_rules(struct broker *broker, const struct group_member *membe
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_CONFIG (a slow regular expression),
  * STI_E_PERMISSION_DENIED (new rules forbid one of its topics);
  * STI_E_THROTTLED, STI_E_NO_MEMORY (`err` is not set) */
-int group_match_topics(struct group_shard *shard, struct consumer_group *group,
-                       struct group_member *member, const struct catalog_image *image,
-                       struct sti_err *err);
+[[nodiscard]] int group_match_topics(struct group_shard *shard, struct consumer_group *group,
+                                     struct group_member *member, const struct catalog_image *image,
+                                     struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_GROUPS_SUBSCRIPTIONS_SUBSCRIPTIONS_H */

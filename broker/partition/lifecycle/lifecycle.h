@@ -126,7 +126,8 @@ static inline void broker_health_fini(struct broker_health *health)
 
 /* Return the error for a request to a closed partition: STI_E_UNKNOWN_TOPIC (deleted),
  * STI_E_NOT_LEADER (reassigned while it led) or STI_E_UNAVAILABLE. @locks part->mu held */
-int broker_partition_closed_error(const struct broker_partition *part, struct sti_err *err);
+[[nodiscard]] int broker_partition_closed_error(const struct broker_partition *part,
+                                                struct sti_err *err);
 /* Copy the reason why the partition is offline; STI_OK if there is none. @locks part->mu held */
 void broker_partition_offline_reason(const struct broker_partition *part, struct sti_err *out);
 /* Store the reason why the partition refuses appends. @locks part->mu held */
@@ -145,7 +146,8 @@ struct broker_log *broker_refetch_begin(struct broker_partition *part);
 void broker_refetch_end(struct broker_partition *part, bool refetched);
 /* Return why there is no open log: the offline reason, or STI_E_UNAVAILABLE.
  * @locks takes part->mu */
-int broker_partition_not_open_error(struct broker_partition *part, struct sti_err *err);
+[[nodiscard]] int broker_partition_not_open_error(struct broker_partition *part,
+                                                  struct sti_err *err);
 /* True until the first open has created or found the log of a new replica. Any thread. */
 bool broker_partition_is_new(const struct broker_partition *part);
 
@@ -205,7 +207,7 @@ extern const struct broker_proposal_kind broker_failure_proposals;
 void broker_epoch_bump_start(struct broker *broker);
 /* Return the error of the startup epoch bump, or STI_OK. With `durable`, a bump that concerns only
  * volatile topics is ignored. */
-int broker_epoch_bump_check(struct broker *broker, bool durable, struct sti_err *err);
+[[nodiscard]] int broker_epoch_bump_check(struct broker *broker, bool durable, struct sti_err *err);
 /* Return the IDs of the topics whose storage on this node is not durable; never NULL.
  * The caller frees the array; the IDs point into the image. */
 const uint8_t **broker_volatile_topics(struct broker *broker, const struct catalog_image *image,
@@ -246,9 +248,10 @@ void broker_reopen_free(struct broker_reopen *attempt);
 void broker_partition_fail_all(struct broker_partition *part, bool closed);
 /* Create an empty log for a move. The caller closes *out unless it is NULL.
  * @return as storage's `open` */
-int broker_log_create_copy(struct broker_partition *part, const struct sti_binding *storage,
-                           const struct sti_storage_settings *settings, struct broker_log **out,
-                           struct sti_err *err);
+[[nodiscard]] int broker_log_create_copy(struct broker_partition *part,
+                                         const struct sti_binding *storage,
+                                         const struct sti_storage_settings *settings,
+                                         struct broker_log **out, struct sti_err *err);
 /* Make such a copy the log of its partition. The caller has a reference to each of the two logs,
  * and retires the old one.
  * @thread strand, with appends paused */

@@ -186,14 +186,14 @@ void broker_log_put(struct broker_log *log);
 bool broker_log_retire(struct broker_log *log, struct sti_task *task);
 /* Close and free a log that nobody uses. With `discard`, it need not be synced. Blocks.
  * @return as storage's `close` */
-int broker_log_close(struct broker_log *log, bool discard, struct sti_err *err);
+[[nodiscard]] int broker_log_close(struct broker_log *log, bool discard, struct sti_err *err);
 /* Return the lowest log end after a truncation or reset since the last call, or INT64_MAX. */
 int64_t broker_log_take_lowest_end(struct broker_log *log);
 /* Return the size of the log of a partition in bytes; 0 if it is not open. @locks none */
 uint64_t broker_log_bytes(struct broker_partition *part);
 /* Read the header of the batch that contains `offset`. @return as storage's `headers` */
-int broker_read_header(struct broker_log *log, int64_t offset, struct sti_batch_header *out,
-                       struct sti_err *err);
+[[nodiscard]] int broker_read_header(struct broker_log *log, int64_t offset,
+                                     struct sti_batch_header *out, struct sti_err *err);
 /* Let storage find the corruption in the segment of `offset`. The partition goes offline.
  * Blocks. */
 void broker_corruption_report(struct broker_log *log, int64_t offset);
@@ -253,8 +253,8 @@ static inline uint32_t broker_pause_count(const struct broker_append_pauses *pau
 /* Truncate, reset or replace a part of the open log, and update everything that is derived from it.
  * @return STI_OK; an error of broker_committed_change (the log is unchanged), or of storage
  * @thread strand, with appends paused */
-int broker_log_change(struct broker_partition *part, const struct broker_log_change *change,
-                      struct sti_err *err);
+[[nodiscard]] int broker_log_change(struct broker_partition *part,
+                                    const struct broker_log_change *change, struct sti_err *err);
 /* End the check of a follower's log (compaction.unchecked). The log is deleted if it ends before
  * the leader's `purged_end`. After a failure, the log stays unchecked.
  * @thread strand, with appends paused */
@@ -285,7 +285,7 @@ void broker_job_sync(struct broker_job *job, struct broker_log *log, broker_job_
 
 /* Load the note, before any partition is opened.
  * @return STI_OK, STI_E_DATA_LOSS, STI_E_IO, STI_E_NO_MEMORY */
-int broker_locations_load(struct broker *broker, struct sti_err *err);
+[[nodiscard]] int broker_locations_load(struct broker *broker, struct sti_err *err);
 /* Initialize and destroy the entries. */
 void broker_locations_init(struct broker_locations *locations);
 void broker_locations_fini(struct broker_locations *locations);
@@ -303,20 +303,24 @@ bool broker_locations_use(struct broker *broker, const char *storage);
 /* Write the note if it has changed. Blocks. After an error, a restart finds the old or the new
  * note.
  * @return STI_OK, or an error of the metadata's `note_put` */
-int broker_locations_save(struct broker *broker, struct sti_err *err);
+[[nodiscard]] int broker_locations_save(struct broker *broker, struct sti_err *err);
 /* Remove the closed log of a replica from every instance. Blocks.
  * @return STI_OK, or the first error of storage's `remove` */
-int broker_location_remove_all(const struct broker_partition *part, struct sti_err *err);
+[[nodiscard]] int broker_location_remove_all(const struct broker_partition *part,
+                                             struct sti_err *err);
 /* Check that `storage` has no copy of the log. A move would overwrite it.
  * @return STI_OK, STI_E_PRECONDITION, or an error of sti_storage.open */
-int broker_location_check_free(struct broker_partition *part, const struct sti_binding *storage,
-                               const struct sti_storage_settings *settings, struct sti_err *err);
+[[nodiscard]] int broker_location_check_free(struct broker_partition *part,
+                                             const struct sti_binding *storage,
+                                             const struct sti_storage_settings *settings,
+                                             struct sti_err *err);
 /* Find the instance that has the log, or in which it must be created. Blocks.
  * @param args  for storage's `open`
  * @return STI_OK; STI_E_NOT_FOUND (the node lacks the instance); STI_E_DATA_LOSS (two copies); an
  * error of broker_locations_save or of storage's `open` @thread strand */
-int broker_location_find(const struct broker_partition *part, const struct sti_storage_open *args,
-                         struct sti_binding *out, struct sti_err *err);
+[[nodiscard]] int broker_location_find(const struct broker_partition *part,
+                                       const struct sti_storage_open *args, struct sti_binding *out,
+                                       struct sti_err *err);
 
 /* ---- epochs.c -------------------------------------------------------------------------------- */
 
@@ -327,7 +331,8 @@ bool broker_epochs_known(const struct broker_partition *part, int32_t epoch);
 /* Load the start offsets of all leader epochs. Blocks on the disk; the caller keeps `log` open.
  * @return STI_OK, STI_E_NO_MEMORY, STI_E_UNAVAILABLE, or an error of storage's `headers`
  * @locks none */
-int broker_epochs_load(struct broker_partition *part, struct broker_log *log, struct sti_err *err);
+[[nodiscard]] int broker_epochs_load(struct broker_partition *part, struct broker_log *log,
+                                     struct sti_err *err);
 /* True if this log diverges from a log that was read up to `offset` in `last_epoch`. Always false
  * if last_epoch is -1, or if the offset is not above the log start.
  * @param end, epoch  out: the result of broker_epochs_end for last_epoch
@@ -344,8 +349,9 @@ bool broker_epochs_diverge_at_restore(const struct broker_partition *part, int64
                                       int64_t *end, int32_t *epoch);
 /* Find the end of an epoch for a consumer: see STI_OFFSET_EPOCH_END. Blocks on the disk; the caller
  * keeps `log` open. @return as broker_epochs_load @locks none */
-int broker_epochs_find_end(struct broker_partition *part, struct broker_log *log, int32_t epoch,
-                           int64_t *end, int32_t *found, struct sti_err *err);
+[[nodiscard]] int broker_epochs_find_end(struct broker_partition *part, struct broker_log *log,
+                                         int32_t epoch, int64_t *end, int32_t *found,
+                                         struct sti_err *err);
 /* Copy the starts of the newest `max` epochs, for an election. It never blocks: if they are not in
  * memory and the partition has no complete replica, they are loaded for a later call.
  * @return their number; 0 if they cannot be read; -1 if they are not in memory @locks none */
@@ -374,13 +380,15 @@ void broker_compacted_load(struct broker_log *log);
 int64_t broker_compacted_empty_end(const struct broker_partition *part);
 /* Write the cleaner checkpoint. @return STI_OK, or an error of storage's `blob_put`
  * @thread strand */
-int broker_compacted_save(struct broker_partition *part, const struct broker_compacted *progress,
-                          struct sti_err *err);
+[[nodiscard]] int broker_compacted_save(struct broker_partition *part,
+                                        const struct broker_compacted *progress,
+                                        struct sti_err *err);
 /* Lower the cleaner checkpoint to `offset`, and cancel a running compaction. Call it before
  * truncating or replacing records below the high watermark.
  * @return STI_OK; else the checkpoint could not be read or written, and the log must not be changed
  * @thread strand, with appends paused */
-int broker_compacted_truncate(struct broker_partition *part, int64_t offset, struct sti_err *err);
+[[nodiscard]] int broker_compacted_truncate(struct broker_partition *part, int64_t offset,
+                                            struct sti_err *err);
 /* Call this before an append. If the leader has emptied some of the batches, the checkpoint records
  * that, so that fetches leave them out after a restart too. May block. @thread strand */
 void broker_compacted_note_copies(struct broker_partition *part,

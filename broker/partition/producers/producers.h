@@ -136,14 +136,15 @@ int32_t producers_sequence(int32_t sequence, int64_t records);
 /* Check that a batch continues a sequence. `next` is the expected sequence in `epoch`; a newer
  * epoch must start at 0.
  * @return STI_OK, STI_E_OUT_OF_ORDER_SEQUENCE, STI_E_FENCED (the batch has an older epoch) */
-int producers_follows(int32_t epoch, int32_t next, int32_t batch_epoch, int32_t batch_sequence);
+[[nodiscard]] int producers_follows(int32_t epoch, int32_t next, int32_t batch_epoch,
+                                    int32_t batch_sequence);
 
 /* Check a batch against the state of its producer.
  * @param first_offset  out: the base offset of the original, if the batch is a duplicate
  * @return STI_OK, STI_E_IDEMPOTENT_REPLAY (a duplicate), STI_E_OUT_OF_ORDER_SEQUENCE, STI_E_FENCED,
  * STI_E_UNKNOWN_PRODUCER */
-int producers_check(const struct producers *producers, const struct sti_batch_header *header,
-                    int64_t *first_offset);
+[[nodiscard]] int producers_check(const struct producers *producers,
+                                  const struct sti_batch_header *header, int64_t *first_offset);
 
 /* True if a batch that producers_check has refused with `status` only skips sequence numbers. */
 bool producers_skips(const struct producers *producers, const struct sti_batch_header *header,
@@ -158,8 +159,9 @@ void producers_claim(struct producers *producers, int64_t producer_id, const cha
  * evict another one.
  * @return STI_OK, STI_E_THROTTLED (the share or the total is used up, or was recently),
  *         STI_E_NO_MEMORY */
-int producers_reserve(struct producers *producers, const struct producers_limits *limits,
-                      int64_t producer_id, const char *owner, struct sti_err *err);
+[[nodiscard]] int producers_reserve(struct producers *producers,
+                                    const struct producers_limits *limits, int64_t producer_id,
+                                    const char *owner, struct sti_err *err);
 /* True if the producer is remembered. */
 bool producers_has(const struct producers *producers, int64_t producer_id);
 
@@ -198,8 +200,9 @@ uint8_t *producers_save(const struct producers *producers, const struct producer
                         size_t *len);
 /* Load a snapshot into an empty state. After an error the state is empty again.
  * @return STI_OK, STI_E_DATA_LOSS (corrupted, or an unknown version) */
-int producers_load(struct producers *producers, const struct producers_limits *limits,
-                   const uint8_t *data, size_t len, uint32_t now_s, struct producers_end *end);
+[[nodiscard]] int producers_load(struct producers *producers, const struct producers_limits *limits,
+                                 const uint8_t *data, size_t len, uint32_t now_s,
+                                 struct producers_end *end);
 
 /* part->producers. @thread strand */
 struct broker_partition_producers {
@@ -232,12 +235,12 @@ bool broker_may_continue_unknown(struct broker *broker, const struct broker_batc
 /* Pause appends for a task that calls broker_producers_describe, and ends BROKER_PAUSE_DESCRIBE.
  * Readers may ask for that, so they must not keep appends waiting.
  * @return STI_OK; STI_E_THROTTLED, STI_E_UNAVAILABLE: the task does not run */
-int broker_producers_pause_appends(struct broker_partition *part, struct sti_task *task,
-                                   struct sti_err *err);
+[[nodiscard]] int broker_producers_pause_appends(struct broker_partition *part,
+                                                 struct sti_task *task, struct sti_err *err);
 /* Visit the remembered producers and the open transactions. May block to load them.
  * @return STI_OK, STI_E_UNAVAILABLE, or an error of the load @thread strand, with appends paused */
-int broker_producers_describe(struct broker_partition *part, struct sti_transaction_call *call,
-                              struct sti_err *err);
+[[nodiscard]] int broker_producers_describe(struct broker_partition *part,
+                                            struct sti_transaction_call *call, struct sti_err *err);
 /* Report that compaction has rewritten batches below `end`. That keeps the producer state, but may
  * invalidate its snapshot. @thread strand */
 void broker_producers_compacted(struct broker_partition *part, int64_t end);
@@ -249,8 +252,8 @@ void broker_producers_compacted(struct broker_partition *part, int64_t end);
  * its original); STI_E_WOULD_BLOCK (an inline append must be deferred; nothing has changed); an
  * error of producers_check, STI_E_PRECONDITION (a gap in a stream), STI_E_NO_MEMORY, or an error of
  * storage's `headers`; a result of broker_conditions_check */
-int broker_sequence_check(struct broker_partition *part, struct broker_batch *batch,
-                          struct sti_err *err);
+[[nodiscard]] int broker_sequence_check(struct broker_partition *part, struct broker_batch *batch,
+                                        struct sti_err *err);
 /* Undo broker_sequence_check for batches whose append has failed. */
 void broker_sequence_failed(struct broker_partition *part, const struct broker_batch *batches);
 /* Reset the producer state for a log that was opened or restarted. */
@@ -258,7 +261,7 @@ void broker_producers_opened(struct broker_partition *part, const struct sti_sto
 /* Load the producer state, unless it is loaded.
  * @return STI_OK, STI_E_WOULD_BLOCK (in an inline append), STI_E_NO_MEMORY, or an error of
  *         storage's `headers` */
-int broker_producers_load(struct broker_partition *part, struct sti_err *err);
+[[nodiscard]] int broker_producers_load(struct broker_partition *part, struct sti_err *err);
 /* Drop the producer state. The next batch of an idempotent producer loads it again. */
 void broker_producers_invalidate(struct broker_partition *part);
 /* Call this before committed batches from `offset` on are removed, or replaced by those of another
@@ -267,7 +270,8 @@ void broker_producers_invalidate(struct broker_partition *part);
  * @return STI_OK; STI_E_UNAVAILABLE or an error of storage's `blob_put`: the log must not be
  *         changed
  * @thread strand, with appends paused */
-int broker_committed_change(struct broker_partition *part, int64_t offset, struct sti_err *err);
+[[nodiscard]] int broker_committed_change(struct broker_partition *part, int64_t offset,
+                                          struct sti_err *err);
 /* True if enough was appended to justify a new snapshot. This is cheap. */
 bool broker_producers_snapshot_is_due(const struct broker_partition *part);
 /* Write a snapshot in the background. May block to load the state first. */

@@ -77,8 +77,8 @@ static inline bool broker_start_is_unknown(const struct broker_partition *part)
 }
 
 /* Return the error for a client that needs such a log start. */
-static inline int broker_start_unknown_error(const struct broker_partition *part,
-                                             struct sti_err *err)
+[[nodiscard]] static inline int broker_start_unknown_error(const struct broker_partition *part,
+                                                           struct sti_err *err)
 {
     return sti_err_set(err, STI_E_UNAVAILABLE,
                        "%.80s-%d looks for older records in the object store", part->topic,
@@ -188,7 +188,8 @@ bool broker_remote_snapshot_is_missing(const struct broker_partition *part);
 /* True if the log is empty, and must start again at the remote end before it fetches. */
 bool broker_awaits_remote_end(const struct broker_partition *part);
 /* Return STI_E_UNAVAILABLE, the error of a replica whose remote snapshot is missing. */
-int broker_remote_snapshot_missing_error(const struct broker_partition *part, struct sti_err *err);
+[[nodiscard]] int broker_remote_snapshot_missing_error(const struct broker_partition *part,
+                                                       struct sti_err *err);
 /* Make a copy of `state` the remote snapshot. Returns false if memory has run out.
  * @thread strand, like the next four */
 bool broker_remote_snapshot_set(struct broker_partition *part,
@@ -205,9 +206,11 @@ void broker_remote_snapshot_check(struct broker_partition *part, struct broker_l
                                   struct sti_storage_state *state);
 /* Load the producers of the remote snapshot, if there is one, and raise *end to its offset.
  * @return STI_OK, STI_E_UNAVAILABLE (the remote snapshot is missing) */
-int broker_remote_snapshot_producers(struct broker_partition *part, struct producers *producers,
-                                     const struct producers_limits *limits, uint32_t now_s,
-                                     int64_t *end, struct sti_err *err);
+[[nodiscard]] int broker_remote_snapshot_producers(struct broker_partition *part,
+                                                   struct producers *producers,
+                                                   const struct producers_limits *limits,
+                                                   uint32_t now_s, int64_t *end,
+                                                   struct sti_err *err);
 
 /* ---- remote.c: on the strand ----------------------------------------------------------------- */
 
@@ -217,8 +220,8 @@ bool broker_storage_settings(struct broker_partition *part, struct sti_storage_s
 /* Load the remote snapshot of a log that was just opened, and reset the log of a leader if it must
  * be.
  * @param state  is updated @return STI_OK, or an error of storage's `reset` */
-int broker_remote_open(struct broker_partition *part, struct broker_log *log,
-                       struct sti_storage_state *state, struct sti_err *err);
+[[nodiscard]] int broker_remote_open(struct broker_partition *part, struct broker_log *log,
+                                     struct sti_storage_state *state, struct sti_err *err);
 /* Reset the log if next_role makes this node the leader, and the log must be reset for that.
  * @locks part->mu held; it is released meanwhile. Appends must be paused */
 void broker_remote_before_leading(struct broker_partition *part);
@@ -227,7 +230,8 @@ void broker_remote_before_leading(struct broker_partition *part);
 int64_t broker_remote_restart_offset(struct broker_partition *part, int64_t leader_start);
 /* Ask for an upload or a deletion up to *offset. With STI_OK, *offset is what was reached.
  * @return STI_OK, STI_E_TIMED_OUT (not yet), or the reason of broker_waits_fail */
-int broker_wait_offset_set(struct broker_partition *part, enum broker_wait_kind wait_kind,
-                           int64_t *offset, struct sti_err *err);
+[[nodiscard]] int broker_wait_offset_set(struct broker_partition *part,
+                                         enum broker_wait_kind wait_kind, int64_t *offset,
+                                         struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_PARTITION_REMOTE_REMOTE_H */

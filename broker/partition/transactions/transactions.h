@@ -163,8 +163,8 @@ uint8_t *txnindex_save(const struct txnindex *index, uint8_t *producers, size_t 
 /* Load the transactions of a snapshot into an empty state, which the caller clears after an error.
  * @param used  out: where the snapshot of producers begins
  * @return STI_OK, STI_E_DATA_LOSS, STI_E_NO_MEMORY */
-int txnindex_load(struct txnindex *index, const struct txnindex_limits *limits, const uint8_t *data,
-                  size_t len, size_t *used);
+[[nodiscard]] int txnindex_load(struct txnindex *index, const struct txnindex_limits *limits,
+                                const uint8_t *data, size_t len, size_t *used);
 
 /* ---- last_stable.c --------------------------------------------------------------------------- */
 
@@ -205,7 +205,7 @@ int64_t broker_stable_offset_load(struct broker_partition *part);
 struct broker_open_transaction broker_oldest_transaction(struct broker_partition *part);
 /* Check that corruption does not keep the last stable offset unknown.
  * @return STI_OK, STI_E_DATA_LOSS @locks takes part->mu */
-int broker_stable_check(struct broker_partition *part, struct sti_err *err);
+[[nodiscard]] int broker_stable_check(struct broker_partition *part, struct sti_err *err);
 /* Return the offset below which records may be deleted: as broker_stable_offset_load, but a marker
  * need not be replicated. In a corrupted log it is the high watermark.
  * @locks takes part->mu */
@@ -228,8 +228,8 @@ void broker_deleted_transactions_forget(struct broker_partition *part, struct br
  * @return STI_OK, STI_E_WOULD_BLOCK (headers must be read), STI_E_UNAVAILABLE (the state is not
  * loaded, or the headers are being replaced), STI_E_NO_MEMORY, or an error of storage's `headers`
  * @locks takes part->mu */
-int broker_aborted_find(struct broker_partition *part, struct broker_log *log, int64_t from,
-                        int64_t to, struct buffer *out);
+[[nodiscard]] int broker_aborted_find(struct broker_partition *part, struct broker_log *log,
+                                      int64_t from, int64_t to, struct buffer *out);
 /* Find the outcome of the transactional batch that begins at `offset`. It is STI_OUTCOME_NONE until
  * the marker is below the high watermark. A batch that compaction has emptied counts as aborted.
  * @param marker_min  NULL, or an offset that the marker is not below; 0 at first. It is raised
@@ -267,7 +267,7 @@ void broker_transactions_on_replace(struct broker_partition *part);
 
 /* Check that the header of a batch fits batch->transaction and its acks.
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
-int broker_transaction_check(const struct broker_batch *batch, struct sti_err *err);
+[[nodiscard]] int broker_transaction_check(const struct broker_batch *batch, struct sti_err *err);
 /* Prepare marker->batch for broker_log_append. Its `done` drops the caller's reference to
  * `part`. */
 void broker_marker_init(struct broker_marker *marker, struct broker_partition *part,
@@ -275,8 +275,8 @@ void broker_marker_init(struct broker_marker *marker, struct broker_partition *p
 /* Check a transactional batch or a marker of this leader, before broker_sequence_check.
  * @return STI_OK; BROKER_MUST_DELAY (pass it to broker_verification_delay); STI_E_THROTTLED;
  * STI_E_UNAVAILABLE (the marker must be sent again); an error of broker_producers_load */
-int broker_verification_check(struct broker_partition *part, struct broker_batch *batch,
-                              struct sti_err *err);
+[[nodiscard]] int broker_verification_check(struct broker_partition *part,
+                                            struct broker_batch *batch, struct sti_err *err);
 void broker_verification_delay(struct broker_partition *part, struct broker_batch *batch);
 /* Return all delayed batches to the front of the append queue. @locks part->mu held */
 void broker_verification_resume(struct broker_partition *part);

@@ -30,8 +30,8 @@ struct sti_admin_token {
 /* Get a token for another program, with the client's user and password. Every node accepts it.
  * @return STI_OK; STI_E_UNAUTHENTICATED (wrong user or password); STI_E_INVALID_ARGUMENT (the
  * client has no user); a request error */
-STI_CLIENT_API int sti_admin_login(struct sti_client *client, struct sti_admin_token *out,
-                                   struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_admin_login(struct sti_client *client,
+                                                 struct sti_admin_token *out, struct sti_err *err);
 
 /* Create a user.
  * @param name      1 to 128 letters, digits and . _ - @
@@ -39,13 +39,14 @@ STI_CLIENT_API int sti_admin_login(struct sti_client *client, struct sti_admin_t
  * @param replace   if the user exists, change its password; its tokens become invalid
  * @return STI_OK; STI_E_ALREADY_EXISTS; STI_E_INVALID_ARGUMENT (name, password, or neither TLS nor
  * STI_CLIENT_ALLOW_PLAINTEXT); STI_E_RESOURCE_EXHAUSTED (entries_max); a request error */
-STI_CLIENT_API int sti_admin_create_user(struct sti_client *client, const char *name,
-                                         const char *password, bool replace, struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_admin_create_user(struct sti_client *client, const char *name,
+                                                       const char *password, bool replace,
+                                                       struct sti_err *err);
 
 /* Delete a user and its rules. Its tokens become invalid.
  * @return STI_OK; STI_E_NOT_FOUND; STI_E_PRECONDITION (it is a superuser); a request error */
-STI_CLIENT_API int sti_admin_delete_user(struct sti_client *client, const char *name,
-                                         struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_admin_delete_user(struct sti_client *client, const char *name,
+                                                       struct sti_err *err);
 
 enum sti_admin_acl_resource {
     STI_ADMIN_ACL_CLUSTER = 1, /* has ALTER and DESCRIBE; CREATE allows creating every topic */
@@ -85,14 +86,15 @@ struct sti_admin_acl {
  * err->msg is "", or a warning that one of the rules has no effect on this node.
  * @return STI_OK; STI_E_INVALID_ARGUMENT (a rule, or the count); STI_E_RESOURCE_EXHAUSTED
  * (entries_max); a request error */
-STI_CLIENT_API int sti_admin_add_acls(struct sti_client *client, const struct sti_admin_acl *acls,
-                                      size_t count, struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_admin_add_acls(struct sti_client *client,
+                                                    const struct sti_admin_acl *acls, size_t count,
+                                                    struct sti_err *err);
 
 /* Remove exactly these rules, all or none.
  * @return STI_OK; STI_E_NOT_FOUND (a rule); STI_E_INVALID_ARGUMENT (as above); a request error */
-STI_CLIENT_API int sti_admin_remove_acls(struct sti_client *client,
-                                         const struct sti_admin_acl *acls, size_t count,
-                                         struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_admin_remove_acls(struct sti_client *client,
+                                                       const struct sti_admin_acl *acls,
+                                                       size_t count, struct sti_err *err);
 
 struct sti_admin_user {
     const char *name;
@@ -120,8 +122,9 @@ struct sti_admin_quota {
  * a warning that the quota has no effect on this node.
  * @return STI_OK; STI_E_INVALID_ARGUMENT (it could limit no client); STI_E_RESOURCE_EXHAUSTED (too
  * many quotas); a request error */
-STI_CLIENT_API int sti_admin_alter_quota(struct sti_client *client,
-                                         const struct sti_admin_quota *quota, struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_admin_alter_quota(struct sti_client *client,
+                                                       const struct sti_admin_quota *quota,
+                                                       struct sti_err *err);
 
 struct sti_admin_access {
     size_t user_count, acl_count;
@@ -132,14 +135,15 @@ struct sti_admin_access {
 };
 
 /* List the users. Free *out with sti_admin_access_free. @return STI_OK; a request error */
-STI_CLIENT_API int sti_admin_list_users(struct sti_client *client, struct sti_admin_access **out,
-                                        struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int
+sti_admin_list_users(struct sti_client *client, struct sti_admin_access **out, struct sti_err *err);
 /* List the rules. Free *out with sti_admin_access_free. @return STI_OK; a request error */
-STI_CLIENT_API int sti_admin_list_acls(struct sti_client *client, struct sti_admin_access **out,
-                                       struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int
+sti_admin_list_acls(struct sti_client *client, struct sti_admin_access **out, struct sti_err *err);
 /* List the stored quotas. Free *out with sti_admin_access_free. @return STI_OK; a request error */
-STI_CLIENT_API int sti_admin_list_quotas(struct sti_client *client, struct sti_admin_access **out,
-                                         struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_admin_list_quotas(struct sti_client *client,
+                                                       struct sti_admin_access **out,
+                                                       struct sti_err *err);
 /* Free a list of users, rules or quotas. NULL is allowed. */
 STI_CLIENT_API void sti_admin_access_free(struct sti_admin_access *access);
 

@@ -35,15 +35,17 @@ struct sti_appender;
  * @param flags  STI_APPENDER_*
  * @return STI_OK; STI_E_INVALID_ARGUMENT (flags); STI_E_UNKNOWN_TOPIC; STI_E_UNKNOWN_PARTITION; a
  * request error */
-STI_CLIENT_API int sti_appender_new(struct sti_appender **out, struct sti_client *client,
-                                    const char *topic, int32_t partition, uint32_t flags,
-                                    struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_appender_new(struct sti_appender **out,
+                                                  struct sti_client *client, const char *topic,
+                                                  int32_t partition, uint32_t flags,
+                                                  struct sti_err *err);
 
 /* Send a copy of one batch, without waiting. After STI_OK, sti_appender_wait gives the result.
  * @return STI_OK; STI_E_IN_USE (the previous result was not taken); STI_E_CORRUPT_BATCH;
  * STI_E_NO_MEMORY */
-STI_CLIENT_API int sti_appender_start(struct sti_appender *appender, int64_t expected_offset,
-                                      const uint8_t *batch, size_t len, struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_appender_start(struct sti_appender *appender,
+                                                    int64_t expected_offset, const uint8_t *batch,
+                                                    size_t len, struct sti_err *err);
 
 /* Wait for the result of the append. After an error with STI_TRAIT_INDEFINITE the batch may be
  * stored, now or later, but only at its expected offset. The appender stays usable after every
@@ -52,13 +54,14 @@ STI_CLIENT_API int sti_appender_start(struct sti_appender *appender, int64_t exp
  *                 -1
  * @return STI_OK; STI_E_PRECONDITION (a conflict); STI_E_NOT_FOUND (no append was started); a
  * status of struct sti_delivery */
-STI_CLIENT_API int sti_appender_wait(struct sti_appender *appender, int64_t *log_end,
-                                     struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_appender_wait(struct sti_appender *appender, int64_t *log_end,
+                                                   struct sti_err *err);
 
 /* Wait at most `timeout_ms` for the append to end, without taking its result. In a callback, the
  * timeout must be 0.
  * @return STI_OK (sti_appender_wait returns at once); STI_E_WOULD_BLOCK (it is still in flight) */
-STI_CLIENT_API int sti_appender_poll(struct sti_appender *appender, uint32_t timeout_ms);
+STI_NODISCARD STI_CLIENT_API int sti_appender_poll(struct sti_appender *appender,
+                                                   uint32_t timeout_ms);
 
 /* Cancel an append in flight, and free the appender. A callback must not call this function. NULL
  * is allowed. */

@@ -21,9 +21,10 @@ extern "C" {
  * @param response  returned: the serialized message, or NULL after an error. Release it with free
  * @return STI_OK; STI_E_INVALID_ARGUMENT (no such unary method, a malformed request, or an unknown
  * flag); a request error */
-STI_CLIENT_API int sti_admin_call(struct sti_client *client, const char *method,
-                                  const void *request, size_t request_len, uint32_t flags,
-                                  void **response, size_t *response_len, struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_admin_call(struct sti_client *client, const char *method,
+                                                const void *request, size_t request_len,
+                                                uint32_t flags, void **response,
+                                                size_t *response_len, struct sti_err *err);
 
 #ifdef __cplusplus
 }

@@ -75,6 +75,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "streamit/nodiscard.h"
 #include "streamit/record_batch.h"
 #include "streamit/status.h"
 
@@ -158,8 +159,9 @@ STI_CLIENT_API void sti_client_config_init(struct sti_client_config *config);
  * @return STI_OK; STI_E_INVALID_ARGUMENT (struct_size, servers, the backoffs, an unusable TLS file,
  * malformed credentials, a password or token without TLS); STI_E_NO_MEMORY; STI_E_INTERNAL (the
  * thread or the TLS credentials cannot be created) */
-STI_CLIENT_API int sti_client_new(struct sti_client **out, const struct sti_client_config *config,
-                                  struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_client_new(struct sti_client **out,
+                                                const struct sti_client_config *config,
+                                                struct sti_err *err);
 
 /* Cancel the requests in progress: administrative calls, commits, and lookups of topics and
  * offsets. They soon fail with STI_E_CANCELLED. Later calls are not affected. A callback may call
@@ -283,16 +285,18 @@ STI_CLIENT_API void sti_producer_config_init(struct sti_producer_config *config)
  * max_in_flight, window_records or delivery_timeout_ms is 0; idempotence without acks quorum or
  * with max_in_flight above 5; a transactional_id without idempotence, or not of 1 to 255 bytes);
  * STI_E_UNSUPPORTED (unknown codec); STI_E_NO_MEMORY */
-STI_CLIENT_API int sti_producer_new(struct sti_producer **out, struct sti_client *client,
-                                    const struct sti_producer_config *config, struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_producer_new(struct sti_producer **out,
+                                                  struct sti_client *client,
+                                                  const struct sti_producer_config *config,
+                                                  struct sti_err *err);
 
 /* Look a topic up and return a handle for sending to it. Waits at most delivery_timeout_ms. A
  * server that creates topics on demand creates a missing one. The handle is valid until the
  * producer is closed; a second call with the same name returns the same handle.
  * @return STI_OK; STI_E_UNKNOWN_TOPIC; a request error */
-STI_CLIENT_API int sti_producer_topic_open(struct sti_producer_topic **out,
-                                           struct sti_producer *producer, const char *name,
-                                           struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_producer_topic_open(struct sti_producer_topic **out,
+                                                         struct sti_producer *producer,
+                                                         const char *name, struct sti_err *err);
 
 /* Return the number of partitions of the topic, as of the latest lookup. */
 STI_CLIENT_API int32_t sti_producer_topic_partitions(struct sti_producer_topic *topic);
@@ -322,14 +326,15 @@ STI_CLIENT_API uint64_t sti_producer_topic_message_bytes_max(struct sti_producer
  * STI_E_CANCELLED (the producer is closing); the failure that stopped the producer: STI_E_FENCED
  * (another producer uses its id), or with STI_PRODUCER_STOP_AT_FAILURE any status of a report;
  * with a transactional_id: STI_E_NO_TRANSACTION, or an error of sti_producer_commit */
-STI_CLIENT_API int sti_producer_send(struct sti_producer_topic *topic,
-                                     const struct sti_producer_record *record, struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_producer_send(struct sti_producer_topic *topic,
+                                                   const struct sti_producer_record *record,
+                                                   struct sti_err *err);
 
 /* Send all queued records, and wait until every record has its delivery report.
  * @return STI_OK (the reports may contain failures); STI_E_TIMED_OUT; STI_E_WOULD_BLOCK (in a
  * callback) */
-STI_CLIENT_API int sti_producer_flush(struct sti_producer *producer, uint32_t timeout_ms,
-                                      struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_producer_flush(struct sti_producer *producer,
+                                                    uint32_t timeout_ms, struct sti_err *err);
 
 #define STI_PURGE_QUEUED    0x1u /* records that wait to be sent or retried */
 #define STI_PURGE_IN_FLIGHT 0x2u /* records in flight; their outcome is unknown */
@@ -414,10 +419,11 @@ STI_CLIENT_API void sti_consumer_config_init(struct sti_consumer_config *config)
  * thread at a time may use a consumer, except for sti_consumer_wakeup.
  * @return STI_OK; STI_E_INVALID_ARGUMENT (struct_size; max_wait_ms or timeout_ms is 0; a partition
  * is listed twice); STI_E_UNKNOWN_TOPIC; STI_E_UNKNOWN_PARTITION; a request error */
-STI_CLIENT_API int sti_consumer_new(struct sti_consumer **out, struct sti_client *client,
-                                    const struct sti_consumer_config *config,
-                                    const struct sti_assigned *assignments, size_t count,
-                                    struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_consumer_new(struct sti_consumer **out,
+                                                  struct sti_client *client,
+                                                  const struct sti_consumer_config *config,
+                                                  const struct sti_assigned *assignments,
+                                                  size_t count, struct sti_err *err);
 
 /* Add partitions to the consumer. A partition that is already assigned restarts at the new
  * position. Waits for the lookups of topics (the consumer's timeout_ms) and of offsets (the
@@ -425,36 +431,41 @@ STI_CLIENT_API int sti_consumer_new(struct sti_consumer **out, struct sti_client
  * can leave a part assigned.
  * @return STI_OK; STI_E_INVALID_ARGUMENT (a partition is listed twice); STI_E_PRECONDITION (the
  * consumer has subscribed); STI_E_UNKNOWN_TOPIC; STI_E_UNKNOWN_PARTITION; a request error */
-STI_CLIENT_API int sti_consumer_assign(struct sti_consumer *consumer,
-                                       const struct sti_assigned *assignments, size_t count,
-                                       struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_consumer_assign(struct sti_consumer *consumer,
+                                                     const struct sti_assigned *assignments,
+                                                     size_t count, struct sti_err *err);
 
 /* Stop reading a partition, and drop its prefetched records.
  * @return STI_OK; STI_E_NOT_FOUND (not assigned); STI_E_PRECONDITION (in a group) */
-STI_CLIENT_API int sti_consumer_unassign(struct sti_consumer *consumer, const char *topic,
-                                         int32_t partition, struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_consumer_unassign(struct sti_consumer *consumer,
+                                                       const char *topic, int32_t partition,
+                                                       struct sti_err *err);
 
 /* Move to another position in an assigned partition, and drop its prefetched records. A partition
  * that an error has stopped is read again. Waits like sti_consumer_assign.
  * @return STI_OK; STI_E_NOT_FOUND (not assigned); STI_E_UNKNOWN_TOPIC; STI_E_UNKNOWN_PARTITION; a
  * request error */
-STI_CLIENT_API int sti_consumer_seek(struct sti_consumer *consumer, const struct sti_assigned *to,
-                                     struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_consumer_seek(struct sti_consumer *consumer,
+                                                   const struct sti_assigned *to,
+                                                   struct sti_err *err);
 
 /* Return no records of a partition until it is resumed. Its prefetched records are dropped, and
  * fetched again later. A second pause has no effect.
  * @return STI_OK; STI_E_NOT_FOUND (not assigned) */
-STI_CLIENT_API int sti_consumer_pause(struct sti_consumer *consumer, const char *topic,
-                                      int32_t partition, struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_consumer_pause(struct sti_consumer *consumer,
+                                                    const char *topic, int32_t partition,
+                                                    struct sti_err *err);
 /* Resume a partition. Has no effect if it is not paused.
  * @return STI_OK; STI_E_NOT_FOUND (not assigned) */
-STI_CLIENT_API int sti_consumer_resume(struct sti_consumer *consumer, const char *topic,
-                                       int32_t partition, struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_consumer_resume(struct sti_consumer *consumer,
+                                                     const char *topic, int32_t partition,
+                                                     struct sti_err *err);
 
 /* Get the offset of the next record that a poll will return for a partition.
  * @return STI_OK; STI_E_NOT_FOUND (not assigned; *offset is -1) */
-STI_CLIENT_API int sti_consumer_position(struct sti_consumer *consumer, const char *topic,
-                                         int32_t partition, int64_t *offset, struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_consumer_position(struct sti_consumer *consumer,
+                                                       const char *topic, int32_t partition,
+                                                       int64_t *offset, struct sti_err *err);
 
 /* Return the number of partitions of a topic as of the latest lookup, or 0; see
  * metadata_refresh_ms. Outside a group, the application must assign new partitions. */
@@ -481,8 +492,9 @@ STI_CLIENT_API int32_t sti_consumer_topic_partitions(struct sti_consumer *c, con
  * - for a group, where out->partition can be -1: STI_E_FENCED (another member uses the instance
  *   id); STI_E_UNKNOWN_MEMBER; STI_E_RESOURCE_EXHAUSTED (a limit on groups or members); a request
  *   error of the membership or of an automatic commit */
-STI_CLIENT_API int sti_consumer_poll(struct sti_consumer *consumer, uint32_t timeout_ms,
-                                     struct sti_records *out, struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_consumer_poll(struct sti_consumer *consumer,
+                                                   uint32_t timeout_ms, struct sti_records *out,
+                                                   struct sti_err *err);
 
 /* Make the current or the next sti_consumer_poll return STI_E_CANCELLED. Any thread may call this
  * function, also in a callback. */
@@ -557,9 +569,9 @@ STI_CLIENT_API void sti_subscription_init(struct sti_subscription *subscription)
  * @return STI_OK; STI_E_INVALID_ARGUMENT (struct_size; no group or no topics; session_timeout_ms or
  * max_poll_interval_ms is 0); STI_E_PRECONDITION (partitions are assigned, or the consumer is in
  * another group); STI_E_NO_MEMORY */
-STI_CLIENT_API int sti_consumer_subscribe(struct sti_consumer *consumer,
-                                          const struct sti_subscription *subscription,
-                                          struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_consumer_subscribe(struct sti_consumer *consumer,
+                                                        const struct sti_subscription *subscription,
+                                                        struct sti_err *err);
 
 /* Commit offsets of the group, and wait until they are replicated. If the server refuses one
  * partition, it may still have stored the others.
@@ -569,9 +581,9 @@ STI_CLIENT_API int sti_consumer_subscribe(struct sti_consumer *consumer,
  * STI_E_FENCED (the member does not own a partition); STI_E_UNKNOWN_MEMBER (the consumer has not
  * joined yet, or was removed); STI_E_WOULD_BLOCK (1000 commits are queued); STI_E_UNKNOWN_TOPIC;
  * STI_E_UNKNOWN_PARTITION; STI_E_RESOURCE_EXHAUSTED; a request error */
-STI_CLIENT_API int sti_consumer_commit(struct sti_consumer *consumer,
-                                       const struct sti_assigned *offsets, size_t count,
-                                       struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_consumer_commit(struct sti_consumer *consumer,
+                                                     const struct sti_assigned *offsets,
+                                                     size_t count, struct sti_err *err);
 
 /* Start a commit like sti_consumer_commit, without waiting. Commits are stored in the order of the
  * calls.
@@ -579,17 +591,18 @@ STI_CLIENT_API int sti_consumer_commit(struct sti_consumer *consumer,
  * sti_consumer_commit. It runs on the poll thread, or within this call if no request is sent
  * @return STI_OK; STI_E_PRECONDITION, STI_E_INVALID_ARGUMENT, STI_E_FENCED, STI_E_UNKNOWN_MEMBER
  * and STI_E_WOULD_BLOCK as for sti_consumer_commit; STI_E_NO_MEMORY */
-STI_CLIENT_API int sti_consumer_commit_start(struct sti_consumer *consumer,
-                                             const struct sti_assigned *offsets, size_t count,
-                                             void (*done)(void *arg, const struct sti_err *err),
-                                             void *arg, struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int
+sti_consumer_commit_start(struct sti_consumer *consumer, const struct sti_assigned *offsets,
+                          size_t count, void (*done)(void *arg, const struct sti_err *err),
+                          void *arg, struct sti_err *err);
 
 /* Fetch the offset that the group has committed for a partition; *offset is -1 if there is none.
  * @return STI_OK; STI_E_PRECONDITION (no subscription); STI_E_UNKNOWN_TOPIC;
  *         STI_E_UNKNOWN_PARTITION;
  * STI_E_UNSTABLE_OFFSET (a transaction with an offset stays open); a request error */
-STI_CLIENT_API int sti_consumer_committed(struct sti_consumer *consumer, const char *topic,
-                                          int32_t partition, int64_t *offset, struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_consumer_committed(struct sti_consumer *consumer,
+                                                        const char *topic, int32_t partition,
+                                                        int64_t *offset, struct sti_err *err);
 
 /* Skip a record that cannot be processed: send it to the dead letter topic `topic`, wait until all
  * in-sync replicas have it, and commit the offset after it.
@@ -607,9 +620,11 @@ STI_CLIENT_API int sti_consumer_committed(struct sti_consumer *consumer, const c
  * @param index    of the record in records->records
  * @return STI_OK; STI_E_PRECONDITION (no subscription); STI_E_INVALID_ARGUMENT (index); an error of
  * sti_producer_topic_open, sti_producer_send, sti_delivery.status or sti_consumer_commit */
-STI_CLIENT_API int sti_consumer_dead_letter(struct sti_consumer *consumer, const char *topic,
-                                            const struct sti_records *records, size_t index,
-                                            const char *message, struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_consumer_dead_letter(struct sti_consumer *consumer,
+                                                          const char *topic,
+                                                          const struct sti_records *records,
+                                                          size_t index, const char *message,
+                                                          struct sti_err *err);
 
 /* Stop reading and free the consumer. A group member revokes its partitions, makes its automatic
  * commit and leaves the group. That may take timeout_ms if the servers do not respond. A callback
@@ -638,10 +653,11 @@ struct sti_admin_created {
  * @return STI_OK; STI_E_ALREADY_EXISTS; STI_E_INVALID_ARGUMENT (name, number or setting);
  * STI_E_RESOURCE_EXHAUSTED (too many topics or partitions); STI_E_PRECONDITION (a concurrent
  * change; try again); a request error */
-STI_CLIENT_API int sti_admin_create_topic(struct sti_client *client, const char *name,
-                                          int32_t partitions, int32_t replication,
-                                          const struct sti_admin_setting *settings, size_t count,
-                                          struct sti_admin_created *out, struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_admin_create_topic(struct sti_client *client, const char *name,
+                                                        int32_t partitions, int32_t replication,
+                                                        const struct sti_admin_setting *settings,
+                                                        size_t count, struct sti_admin_created *out,
+                                                        struct sti_err *err);
 
 /* Add partitions to a topic, or change its settings.
  * @param name        NULL: change the defaults of all topics that have no value of their own
@@ -649,15 +665,15 @@ STI_CLIENT_API int sti_admin_create_topic(struct sti_client *client, const char 
  * @return STI_OK; STI_E_UNKNOWN_TOPIC; STI_E_INVALID_ARGUMENT (number or setting);
  * STI_E_RESOURCE_EXHAUSTED (too many partitions); STI_E_PRECONDITION (a concurrent change; try
  * again); a request error */
-STI_CLIENT_API int sti_admin_alter_topic(struct sti_client *client, const char *name,
-                                         int32_t partitions,
-                                         const struct sti_admin_setting *settings, size_t count,
-                                         struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_admin_alter_topic(struct sti_client *client, const char *name,
+                                                       int32_t partitions,
+                                                       const struct sti_admin_setting *settings,
+                                                       size_t count, struct sti_err *err);
 
 /* Delete a topic and its records. An unknown outcome is not retried.
  * @return STI_OK; STI_E_UNKNOWN_TOPIC; a request error */
-STI_CLIENT_API int sti_admin_delete_topic(struct sti_client *client, const char *name,
-                                          struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_admin_delete_topic(struct sti_client *client, const char *name,
+                                                        struct sti_err *err);
 
 struct sti_admin_topic {
     const char *name;
@@ -673,8 +689,9 @@ struct sti_admin_topics {
 
 /* List all topics. Free *out with sti_admin_topics_free.
  * @return STI_OK; a request error */
-STI_CLIENT_API int sti_admin_list_topics(struct sti_client *client, struct sti_admin_topics **out,
-                                         struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_admin_list_topics(struct sti_client *client,
+                                                       struct sti_admin_topics **out,
+                                                       struct sti_err *err);
 /* Free the result of sti_admin_list_topics. NULL is allowed. */
 STI_CLIENT_API void sti_admin_topics_free(struct sti_admin_topics *topics);
 
@@ -714,17 +731,18 @@ struct sti_admin_description {
 /* Describe a topic. Free *out with sti_admin_description_free.
  * @param name  NULL: describe only the default settings of topics
  * @return STI_OK; STI_E_UNKNOWN_TOPIC; a request error */
-STI_CLIENT_API int sti_admin_describe_topic(struct sti_client *client, const char *name,
-                                            struct sti_admin_description **out,
-                                            struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_admin_describe_topic(struct sti_client *client,
+                                                          const char *name,
+                                                          struct sti_admin_description **out,
+                                                          struct sti_err *err);
 /* Free the result of sti_admin_describe_topic. NULL is allowed. */
 STI_CLIENT_API void sti_admin_description_free(struct sti_admin_description *description);
 
 /* Wait until a topic exists, and each of its partitions has a leader and accepts appends. Use this
  * after creating a topic in a cluster, or after starting a node.
  * @return STI_OK; STI_E_TIMED_OUT (the message says what is missing); a request error */
-STI_CLIENT_API int sti_admin_await_topic(struct sti_client *client, const char *name,
-                                         uint32_t timeout_ms, struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_admin_await_topic(struct sti_client *client, const char *name,
+                                                       uint32_t timeout_ms, struct sti_err *err);
 
 struct sti_admin_leader {
     int32_t node_id;
@@ -736,17 +754,18 @@ struct sti_admin_leader {
 /* Find the leader of a partition. A server that creates topics on demand creates a missing one.
  * @return STI_OK; STI_E_UNKNOWN_TOPIC; STI_E_UNKNOWN_PARTITION; STI_E_RESOURCE_EXHAUSTED (the topic
  * cannot be created); a request error (STI_E_UNAVAILABLE also if the partition has no leader) */
-STI_CLIENT_API int sti_admin_find_leader(struct sti_client *client, const char *topic,
-                                         int32_t partition, struct sti_admin_leader *out,
-                                         struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_admin_find_leader(struct sti_client *client, const char *topic,
+                                                       int32_t partition,
+                                                       struct sti_admin_leader *out,
+                                                       struct sti_err *err);
 
 /* Find an offset of a partition.
  * @param timestamp_ms  STI_START_END (the high watermark), STI_START_BEGINNING, or a time: the
  * first record at or after that time. *offset is -1 if there is no such record
  * @return STI_OK; STI_E_UNKNOWN_TOPIC; STI_E_UNKNOWN_PARTITION; a request error */
-STI_CLIENT_API int sti_admin_list_offset(struct sti_client *client, const char *topic,
-                                         int32_t partition, int64_t timestamp_ms, int64_t *offset,
-                                         struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_admin_list_offset(struct sti_client *client, const char *topic,
+                                                       int32_t partition, int64_t timestamp_ms,
+                                                       int64_t *offset, struct sti_err *err);
 
 /* Delete the records of a partition before a position.
  * @param before  the first record to keep. STI_START_END, or a time after the last record, deletes
@@ -754,9 +773,9 @@ STI_CLIENT_API int sti_admin_list_offset(struct sti_client *client, const char *
  * @param start   out: the new first offset of the log
  * @return STI_OK; STI_E_OFFSET_OUT_OF_RANGE (past the end; nothing was deleted); STI_E_PRECONDITION
  * (the topic is compacted); STI_E_UNKNOWN_TOPIC; STI_E_UNKNOWN_PARTITION; a request error */
-STI_CLIENT_API int sti_admin_delete_records(struct sti_client *client,
-                                            const struct sti_assigned *before, int64_t *start,
-                                            struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_admin_delete_records(struct sti_client *client,
+                                                          const struct sti_assigned *before,
+                                                          int64_t *start, struct sti_err *err);
 
 struct sti_admin_node {
     int32_t node_id;
@@ -798,8 +817,9 @@ struct sti_admin_cluster {
 
 /* Describe the cluster. Free *out with sti_admin_cluster_free.
  * @return STI_OK; a request error */
-STI_CLIENT_API int sti_admin_describe_cluster(struct sti_client *client,
-                                              struct sti_admin_cluster **out, struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_admin_describe_cluster(struct sti_client *client,
+                                                            struct sti_admin_cluster **out,
+                                                            struct sti_err *err);
 /* Free the result of sti_admin_describe_cluster. NULL is allowed. */
 STI_CLIENT_API void sti_admin_cluster_free(struct sti_admin_cluster *cluster);
 
@@ -836,9 +856,9 @@ struct sti_admin_change {
  * @return STI_OK; STI_E_INVALID_ARGUMENT (struct_size, operation or replicas); STI_E_NOT_FOUND
  * (node); STI_E_UNKNOWN_TOPIC; STI_E_UNKNOWN_PARTITION; STI_E_PRECONDITION (the state of the
  * cluster does not allow it, for example too few nodes would remain); a request error */
-STI_CLIENT_API int sti_admin_change_cluster(struct sti_client *client,
-                                            const struct sti_admin_change *change, int32_t *changed,
-                                            struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_admin_change_cluster(struct sti_client *client,
+                                                          const struct sti_admin_change *change,
+                                                          int32_t *changed, struct sti_err *err);
 
 struct sti_admin_group {
     const char *name;
@@ -856,8 +876,9 @@ struct sti_admin_groups {
 /* List the groups of all nodes. If some coordinators are unavailable, this returns the groups of
  * the others, and sets `incomplete`. Free *out with sti_admin_groups_free.
  * @return STI_OK; a request error */
-STI_CLIENT_API int sti_admin_list_groups(struct sti_client *client, struct sti_admin_groups **out,
-                                         struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_admin_list_groups(struct sti_client *client,
+                                                       struct sti_admin_groups **out,
+                                                       struct sti_err *err);
 /* Free the result of sti_admin_list_groups. NULL is allowed. */
 STI_CLIENT_API void sti_admin_groups_free(struct sti_admin_groups *groups);
 
@@ -890,9 +911,10 @@ struct sti_admin_group_description {
 
 /* Describe a group; see also queues.h. Free *out with sti_admin_group_description_free.
  * @return STI_OK; STI_E_NOT_FOUND; a request error */
-STI_CLIENT_API int sti_admin_describe_group(struct sti_client *client, const char *group,
-                                            struct sti_admin_group_description **out,
-                                            struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_admin_describe_group(struct sti_client *client,
+                                                          const char *group,
+                                                          struct sti_admin_group_description **out,
+                                                          struct sti_err *err);
 /* Free the result of sti_admin_describe_group or sti_admin_reset_offsets. NULL is allowed. */
 STI_CLIENT_API void
 sti_admin_group_description_free(struct sti_admin_group_description *description);
@@ -904,20 +926,21 @@ sti_admin_group_description_free(struct sti_admin_group_description *description
  * sti_admin_group_description_free
  * @return STI_OK; STI_E_PRECONDITION (the group has members); STI_E_UNKNOWN_TOPIC;
  * STI_E_UNKNOWN_PARTITION; STI_E_RESOURCE_EXHAUSTED (too many groups); a request error */
-STI_CLIENT_API int sti_admin_reset_offsets(struct sti_client *client, const char *group,
-                                           const struct sti_assigned *to, bool dry_run,
-                                           struct sti_admin_group_description **out,
-                                           struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int
+sti_admin_reset_offsets(struct sti_client *client, const char *group, const struct sti_assigned *to,
+                        bool dry_run, struct sti_admin_group_description **out,
+                        struct sti_err *err);
 
 /* Delete a group that has no members, with its offsets. An unknown outcome is not retried.
  * @return STI_OK; STI_E_NOT_FOUND; STI_E_PRECONDITION (the group has members); a request error */
-STI_CLIENT_API int sti_admin_delete_group(struct sti_client *client, const char *group,
-                                          struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_admin_delete_group(struct sti_client *client,
+                                                        const char *group, struct sti_err *err);
 /* Delete the offsets of a group in one topic. The group may have members that read other topics.
  * @return STI_OK; STI_E_NOT_FOUND; STI_E_PRECONDITION (a member reads the topic); a request
  *         error */
-STI_CLIENT_API int sti_admin_delete_offsets(struct sti_client *client, const char *group,
-                                            const char *topic, struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_admin_delete_offsets(struct sti_client *client,
+                                                          const char *group, const char *topic,
+                                                          struct sti_err *err);
 
 #ifdef __cplusplus
 }

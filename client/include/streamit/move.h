@@ -19,10 +19,10 @@ extern "C" {
 /* sti_admin_alter_topic with `flags`, which are STI_ALTER_*.
  * @return as sti_admin_alter_topic; STI_E_NOT_FOUND (the server has no such storage instance);
  * STI_E_PRECONDITION (the storage is not durable, and the flag is missing) */
-STI_CLIENT_API int sti_admin_alter_topic_with(struct sti_client *client, const char *name,
-                                              int32_t partitions,
-                                              const struct sti_admin_setting *settings,
-                                              size_t count, uint32_t flags, struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int
+sti_admin_alter_topic_with(struct sti_client *client, const char *name, int32_t partitions,
+                           const struct sti_admin_setting *settings, size_t count, uint32_t flags,
+                           struct sti_err *err);
 
 /* Where a node stores its replica of a partition. */
 struct sti_admin_replica {

@@ -20,9 +20,10 @@ struct sti_admin_commit {
  * @return STI_OK; STI_E_PRECONDITION (the group has members); STI_E_RESOURCE_EXHAUSTED;
  * STI_E_NO_MEMORY; a request error; or the error of the first refused row, while others may be
  * stored: STI_E_INVALID_ARGUMENT, STI_E_UNKNOWN_TOPIC, STI_E_UNKNOWN_PARTITION */
-STI_CLIENT_API int sti_admin_commit_offsets(struct sti_client *client, const char *group,
-                                            const struct sti_admin_commit *rows, size_t count,
-                                            struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_admin_commit_offsets(struct sti_client *client,
+                                                          const char *group,
+                                                          const struct sti_admin_commit *rows,
+                                                          size_t count, struct sti_err *err);
 
 #ifdef __cplusplus
 }

@@ -46,9 +46,9 @@ sti_admin_group_config(const struct sti_admin_group_description *description, si
 /* Change `count` settings of a group, which need not exist yet. All apply, or none.
  * @return STI_OK; STI_E_INVALID_ARGUMENT (name or setting); STI_E_RESOURCE_EXHAUSTED (the client
  * has settings for too many groups); a request error */
-STI_CLIENT_API int sti_admin_alter_group(struct sti_client *client, const char *group,
-                                         const struct sti_admin_setting *settings, size_t count,
-                                         struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_admin_alter_group(struct sti_client *client, const char *group,
+                                                       const struct sti_admin_setting *settings,
+                                                       size_t count, struct sti_err *err);
 
 enum sti_admin_failed_action {
     STI_FAILED_LIST = 0,
@@ -72,11 +72,11 @@ struct sti_admin_failed {
  * be repeated, `count` may lack the records of the first attempt.
  * @param out  returned; free it with sti_admin_failed_free
  * @return STI_OK; STI_E_PRECONDITION (the group has never read the partition); a request error */
-STI_CLIENT_API int sti_admin_failed_records(struct sti_client *client, const char *group,
-                                            const char *topic, int32_t partition,
-                                            struct sti_admin_run offsets,
-                                            enum sti_admin_failed_action action,
-                                            struct sti_admin_failed **out, struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int
+sti_admin_failed_records(struct sti_client *client, const char *group, const char *topic,
+                         int32_t partition, struct sti_admin_run offsets,
+                         enum sti_admin_failed_action action, struct sti_admin_failed **out,
+                         struct sti_err *err);
 /* Free that result. `failed` may be NULL. */
 STI_CLIENT_API void sti_admin_failed_free(struct sti_admin_failed *failed);
 

@@ -34,16 +34,18 @@ struct sti_admin_plugins {
 
 /* List the running instances, and what waits for a restart. It needs DESCRIBE of the cluster.
  * @return STI_OK, a request error */
-STI_CLIENT_API int sti_admin_list_plugins(struct sti_client *client, struct sti_admin_plugins **out,
-                                          struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_admin_list_plugins(struct sti_client *client,
+                                                        struct sti_admin_plugins **out,
+                                                        struct sti_err *err);
 
 /* Make the node read its configuration file again, as SIGHUP does. It needs ALTER of the cluster.
  * A change that needs a restart is not an error: its instance has the action "restart".
  * @param dry_run  only tell what would happen
  * @return STI_OK; STI_E_CONFIG (the file was refused, or a new instance did not start: nothing has
  * changed); a request error */
-STI_CLIENT_API int sti_admin_reload(struct sti_client *client, bool dry_run,
-                                    struct sti_admin_plugins **out, struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_admin_reload(struct sti_client *client, bool dry_run,
+                                                  struct sti_admin_plugins **out,
+                                                  struct sti_err *err);
 
 /* NULL is ignored. */
 STI_CLIENT_API void sti_admin_plugins_free(struct sti_admin_plugins *plugins);

@@ -37,9 +37,9 @@ sti_admin_partition_tiers(const struct sti_admin_description *topic, size_t inde
  * @return STI_OK; STI_E_TIMED_OUT (after the client's timeout_ms; the upload goes on);
  * STI_E_PRECONDITION (the topic is not tiered); STI_E_UNKNOWN_TOPIC; STI_E_UNKNOWN_PARTITION; a
  * request error */
-STI_CLIENT_API int sti_admin_upload_records(struct sti_client *client, const char *topic,
-                                            int64_t *remote_ends, int32_t count,
-                                            struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_admin_upload_records(struct sti_client *client,
+                                                          const char *topic, int64_t *remote_ends,
+                                                          int32_t count, struct sti_err *err);
 
 /* A remote log. */
 struct sti_admin_remote_topic {
@@ -75,9 +75,10 @@ struct sti_admin_remote {
 /* List the remote logs in the store, also those of other clusters. *out has no partitions.
  * @param topic  only the logs with this name; NULL: all
  * @return STI_OK; STI_E_RESOURCE_EXHAUSTED (the list is too long); a request error */
-STI_CLIENT_API int sti_admin_list_remote(struct sti_client *client, const char *topic,
-                                         uint32_t timeout_ms, struct sti_admin_remote **out,
-                                         struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_admin_list_remote(struct sti_client *client, const char *topic,
+                                                       uint32_t timeout_ms,
+                                                       struct sti_admin_remote **out,
+                                                       struct sti_err *err);
 
 /* Check that the store has all objects of a topic. Corruption is reported in the partitions of
  * *out, and is no error of the call.
@@ -85,9 +86,11 @@ STI_CLIENT_API int sti_admin_list_remote(struct sti_client *client, const char *
  * @param records    also read all records, and check their checksums
  * @return STI_OK; STI_E_PRECONDITION (the topic is not tiered); STI_E_UNKNOWN_TOPIC;
  * STI_E_UNKNOWN_PARTITION; a request error */
-STI_CLIENT_API int sti_admin_verify_remote(struct sti_client *client, const char *topic,
-                                           int32_t partition, bool records, uint32_t timeout_ms,
-                                           struct sti_admin_remote **out, struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_admin_verify_remote(struct sti_client *client,
+                                                         const char *topic, int32_t partition,
+                                                         bool records, uint32_t timeout_ms,
+                                                         struct sti_admin_remote **out,
+                                                         struct sti_err *err);
 
 #define STI_RESTORE_TAKE_OVER 0x1u /* the new topic may delete the objects of the old one */
 #define STI_RESTORE_DRY_RUN   0x2u /* check and return the result, but change nothing */
@@ -105,10 +108,9 @@ struct sti_admin_restore {
  * retried.
  * @return STI_OK; STI_E_NOT_FOUND; STI_E_PRECONDITION (several logs have the name; the log is being
  * deleted; or it is in use, with STI_RESTORE_TAKE_OVER); those of sti_admin_create_topic */
-STI_CLIENT_API int sti_admin_restore_topic(struct sti_client *client,
-                                           const struct sti_admin_restore *restore,
-                                           uint32_t timeout_ms, struct sti_admin_remote **out,
-                                           struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int
+sti_admin_restore_topic(struct sti_client *client, const struct sti_admin_restore *restore,
+                        uint32_t timeout_ms, struct sti_admin_remote **out, struct sti_err *err);
 
 /* Free the result of one of these three functions. NULL is allowed. */
 STI_CLIENT_API void sti_admin_remote_free(struct sti_admin_remote *remote);

@@ -62,7 +62,8 @@ static inline enum sti_remedy sti_transaction_remedy(const struct sti_err *err)
  * @return STI_OK; STI_E_PRECONDITION (no transactional_id, or the last transaction has not ended);
  * STI_E_INVALID_ARGUMENT (the id, or a timeout beyond the servers' limit); STI_E_RESOURCE_EXHAUSTED
  * (too many ids); STI_E_CONCURRENT_TRANSACTIONS; STI_E_FENCED; a request error */
-STI_CLIENT_API int sti_producer_begin(struct sti_producer *producer, struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_producer_begin(struct sti_producer *producer,
+                                                    struct sti_err *err);
 
 /* Add offsets of a group member to the transaction, and wait until they are stored. They take
  * effect with the commit. The subscription must have commit_interval_ms = 0. Call this function on
@@ -76,10 +77,10 @@ STI_CLIENT_API int sti_producer_begin(struct sti_producer *producer, struct sti_
  * @return STI_OK; STI_E_MUST_ABORT; STI_E_NO_TRANSACTION; STI_E_PRECONDITION (no subscription, or
  * automatic commits); the failure of a record; STI_E_INVALID_ARGUMENT (a negative offset);
  * STI_E_PERMISSION_DENIED; STI_E_RESOURCE_EXHAUSTED */
-STI_CLIENT_API int sti_producer_send_offsets(struct sti_producer *producer,
-                                             struct sti_consumer *consumer,
-                                             const struct sti_assigned *offsets, size_t count,
-                                             struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_producer_send_offsets(struct sti_producer *producer,
+                                                           struct sti_consumer *consumer,
+                                                           const struct sti_assigned *offsets,
+                                                           size_t count, struct sti_err *err);
 
 /* Send all records at once, wait for their delivery reports, and commit the transaction if all of
  * them are stored. After STI_OK the commit is replicated; consumers get the records moments later.
@@ -89,7 +90,8 @@ STI_CLIENT_API int sti_producer_send_offsets(struct sti_producer *producer,
  *
  * @return STI_OK; STI_E_MUST_ABORT; STI_E_NO_TRANSACTION; STI_E_PRECONDITION (an abort has begun);
  * the failure of a record or of offsets; STI_E_FENCED; a request error */
-STI_CLIENT_API int sti_producer_commit(struct sti_producer *producer, struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_producer_commit(struct sti_producer *producer,
+                                                     struct sti_err *err);
 
 /* Abort the transaction. Records that have no report yet are reported with STI_E_CANCELLED. After
  * STI_OK the producer can begin again, also if the servers had aborted the transaction before.
@@ -99,16 +101,18 @@ STI_CLIENT_API int sti_producer_commit(struct sti_producer *producer, struct sti
  * @return STI_OK; STI_E_NO_TRANSACTION; STI_E_PRECONDITION (a commit must be repeated; the consumer
  * has no subscription, or automatic commits); STI_E_FENCED; STI_E_UNSTABLE_OFFSET; a request
  * error */
-STI_CLIENT_API int sti_producer_abort(struct sti_producer *producer, struct sti_consumer *consumer,
-                                      struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_producer_abort(struct sti_producer *producer,
+                                                    struct sti_consumer *consumer,
+                                                    struct sti_err *err);
 
 /* ---- administration -------------------------------------------------------------------------- */
 
 /* Like sti_admin_list_offset, for a consumer of committed records: STI_START_END is the last stable
  * offset, which is that of the oldest open transaction, and a search by time ends there. */
-STI_CLIENT_API int sti_admin_list_stable_offset(struct sti_client *client, const char *topic,
-                                                int32_t partition, int64_t timestamp_ms,
-                                                int64_t *offset, struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_admin_list_stable_offset(struct sti_client *client,
+                                                              const char *topic, int32_t partition,
+                                                              int64_t timestamp_ms, int64_t *offset,
+                                                              struct sti_err *err);
 
 struct sti_admin_transaction_partition {
     const char *topic; /* the offsets of a group are a partition of "__consumer_offsets" */
@@ -138,24 +142,24 @@ struct sti_admin_transactions {
  * @param older_than_ms  only transactions of at least this age
  * @param all            also idle ids, unless one of the other two filters is set
  * @return STI_OK; a request error */
-STI_CLIENT_API int sti_admin_list_transactions(struct sti_client *client, const char *topic,
-                                               uint64_t older_than_ms, bool all,
-                                               struct sti_admin_transactions **out,
-                                               struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int
+sti_admin_list_transactions(struct sti_client *client, const char *topic, uint64_t older_than_ms,
+                            bool all, struct sti_admin_transactions **out, struct sti_err *err);
 
 /* Describe one transactional id; *out has one row. Free it with sti_admin_transactions_free.
  * @return STI_OK; STI_E_NOT_FOUND; a request error */
-STI_CLIENT_API int sti_admin_describe_transaction(struct sti_client *client, const char *id,
-                                                  struct sti_admin_transactions **out,
-                                                  struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_admin_describe_transaction(struct sti_client *client,
+                                                                const char *id,
+                                                                struct sti_admin_transactions **out,
+                                                                struct sti_err *err);
 /* Free the result of one of these two functions. NULL is allowed. */
 STI_CLIENT_API void sti_admin_transactions_free(struct sti_admin_transactions *transactions);
 
 /* Abort the open transaction of an id, as its timeout would. An unknown outcome is not retried,
  * because that could abort the next transaction.
  * @return STI_OK; STI_E_NOT_FOUND; STI_E_NO_TRANSACTION (none is open); a request error */
-STI_CLIENT_API int sti_admin_abort_transaction(struct sti_client *client, const char *id,
-                                               struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_admin_abort_transaction(struct sti_client *client,
+                                                             const char *id, struct sti_err *err);
 
 /* An idempotent or transactional producer in one partition. */
 struct sti_admin_producer {
@@ -173,9 +177,10 @@ struct sti_admin_producers {
 /* List the producers that the leader of a partition remembers. The user needs READ of the topic.
  * Free *out with sti_admin_producers_free.
  * @return STI_OK; STI_E_UNKNOWN_TOPIC; STI_E_UNKNOWN_PARTITION; a request error */
-STI_CLIENT_API int sti_admin_describe_producers(struct sti_client *client, const char *topic,
-                                                int32_t partition, struct sti_admin_producers **out,
-                                                struct sti_err *err);
+STI_NODISCARD STI_CLIENT_API int sti_admin_describe_producers(struct sti_client *client,
+                                                              const char *topic, int32_t partition,
+                                                              struct sti_admin_producers **out,
+                                                              struct sti_err *err);
 /* Free the result of sti_admin_describe_producers. NULL is allowed. */
 STI_CLIENT_API void sti_admin_producers_free(struct sti_admin_producers *producers);
 

@@ -29,7 +29,7 @@ void json_schema_free(struct json_schema *schema);
 
 /* @param value  from jtree_parse with JTREE_STRICT
  * @return STI_OK, or STI_E_INVALID_ARGUMENT with the field and the reason @thread any */
-int json_schema_validate(const struct json_schema *schema, const struct jnode *value,
-                         struct sti_err *err);
+[[nodiscard]] int json_schema_validate(const struct json_schema *schema, const struct jnode *value,
+                                       struct sti_err *err);
 
 #endif /* STREAMIT_LIB_SERDE_JSON_SCHEMA_H */

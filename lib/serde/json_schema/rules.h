@@ -201,7 +201,8 @@ static inline bool jsv_halt(struct jsv_run *run, const char *reason)
 }
 
 /* refusal.c: set the error for a run that has failed. @return STI_E_INVALID_ARGUMENT */
-int jsv_refuse(const struct jsv_run *run, const struct jnode *root, struct sti_err *err);
+[[nodiscard]] int jsv_refuse(const struct jsv_run *run, const struct jnode *root,
+                             struct sti_err *err);
 
 /* ---- equality.c ---- */
 

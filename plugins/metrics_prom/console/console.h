@@ -116,7 +116,7 @@ bool console_authenticates(const struct console *console);
 struct console *console_new(const struct sti_host *host, uint64_t total, uint64_t per_client);
 /* Start the console. With `peers` it also serves queries of other nodes.
  * @return STI_OK, or an error of `serve` in streamit/peer.h */
-int console_start(struct console *console, bool peers, struct sti_err *err);
+[[nodiscard]] int console_start(struct console *console, bool peers, struct sti_err *err);
 /* Keep the node's throughput and latency of the last 15 minutes, from now on. Call it once, after
  * console_start. */
 void console_history_start(struct console *console);

@@ -99,7 +99,7 @@ void console_logout(struct console_query *q);
 /* Check the password of a query.
  * @return STI_OK: the query goes on in console_authenticated, or fails; STI_E_UNSUPPORTED: the auth
  * plugin has no logins; another error: the caller must end the query */
-int console_login_start(struct console_query *q, struct sti_err *err);
+[[nodiscard]] int console_login_start(struct console_query *q, struct sti_err *err);
 /* Go on with a query whose principal is set. @thread strand */
 void console_authenticated(struct console_query *q);
 /* Give back the query's place, if it has one. */
@@ -112,14 +112,14 @@ int console_refused(const struct console_query *q, const char *action, const cha
 bool console_may_describe(struct console_query *q);
 /* Check that the caller is local or has authenticated, and has named a topic.
  * @return STI_OK, STI_E_PERMISSION_DENIED, STI_E_INVALID_ARGUMENT */
-int console_records_check(const struct console_query *q, struct sti_err *err);
+[[nodiscard]] int console_records_check(const struct console_query *q, struct sti_err *err);
 
 /* Check that a topic exists, and that the caller may describe it. Errors are in q->err. */
 int console_topic_check(struct console_query *q, const char *topic);
 /* The same, and also check the argument `id`, and the right to read. */
 int console_schema_check(struct console_query *q, const char *topic);
 /* @return STI_OK, or STI_E_UNSUPPORTED if the node cannot decode or filter records */
-int console_serde_check(const struct console_query *q, struct sti_err *err);
+[[nodiscard]] int console_serde_check(const struct console_query *q, struct sti_err *err);
 
 /* Bytes as a string of hex digits. */
 json_t *console_hex(const uint8_t *data, size_t len);
@@ -153,7 +153,7 @@ static inline json_t *console_producer_id(int64_t id)
 
 /* Start and stop serving other nodes. console_peers_hang_up closes the connections to them; call it
  * when no query is running. */
-int console_peers_serve(struct console *console, struct sti_err *err);
+[[nodiscard]] int console_peers_serve(struct console *console, struct sti_err *err);
 void console_peers_withdraw(struct console *console);
 void console_peers_hang_up(struct console *console);
 /* Forward the query to the node q->node_id. @thread strand */

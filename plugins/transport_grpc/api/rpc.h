@@ -172,10 +172,11 @@ void rpc_respond_slices(struct rpc_call *rpc, struct sti_slice *slices, size_t c
 void rpc_respond(struct rpc_call *rpc, const ProtobufCMessage *message);
 /* Check that a response of `len` bytes is allowed, and that the client has memory for it.
  * @return STI_OK, STI_E_THROTTLED, STI_E_RESOURCE_EXHAUSTED */
-int rpc_check_response(struct rpc_call *rpc, size_t len, struct sti_err *err);
+[[nodiscard]] int rpc_check_response(struct rpc_call *rpc, size_t len, struct sti_err *err);
 /* Check that the client has memory for a response, and charge a long one to its unread bytes until
  * it has been sent. @return STI_OK, STI_E_THROTTLED, STI_E_RESOURCE_EXHAUSTED */
-int rpc_charge(struct rpc_call *rpc, const ProtobufCMessage *message, struct sti_err *err);
+[[nodiscard]] int rpc_charge(struct rpc_call *rpc, const ProtobufCMessage *message,
+                             struct sti_err *err);
 /* End the call at once, and drop what has not been sent. */
 void rpc_cut(struct rpc_call *rpc, int code, const struct sti_err *err);
 /* Finish a stream and drop its reference. Only the first call has an effect. If the client is gone,
@@ -232,8 +233,9 @@ const struct sti_config_entry **rpc_config_entries(struct rpc_call *rpc, size_t 
 /* ---- handlers/group_settings.c */
 /* Fill `config` of the description of a queue group. It stays empty if the client may not see it.
  * @return STI_OK, STI_E_NO_MEMORY, or as sti_broker.group_settings */
-int rpc_group_settings_describe(struct rpc_call *rpc, Streamit__V1__DescribeGroupResponse *response,
-                                struct sti_err *err);
+[[nodiscard]] int rpc_group_settings_describe(struct rpc_call *rpc,
+                                              Streamit__V1__DescribeGroupResponse *response,
+                                              struct sti_err *err);
 
 /* ---- context.c: the client of a call */
 /* Fill rpc->request and rpc->credentials. @return false if memory has run out */
@@ -241,7 +243,7 @@ bool rpc_context_fill(struct rpc_call *rpc, const struct h2_request *from);
 /* Fill rpc->request of a nested call. @return false if memory has run out */
 bool rpc_context_copy(struct rpc_call *rpc, const struct sti_request *client);
 /* Find the client's principal. @return STI_OK, or as sti_broker.authenticate */
-int rpc_context_authenticate(struct rpc_call *rpc, struct sti_err *err);
+[[nodiscard]] int rpc_context_authenticate(struct rpc_call *rpc, struct sti_err *err);
 /* Set rpc->usage, after the authentication has succeeded or failed. @thread within rpc_begin */
 void rpc_context_open_usage(struct rpc_call *rpc, const struct h2_request *from);
 /* Record an error of the call, or of one of its partitions, as the last refusal of its client.
@@ -252,13 +254,13 @@ void rpc_refused(struct rpc_call *rpc, int code);
 void rpc_trace_refusal(const struct rpc_call *rpc, int code, const struct sti_err *err);
 void rpc_trace_produce(const struct rpc_call *rpc, const struct sti_produce *call);
 /* Describe the refusal of a call with `other_cluster`. @return STI_E_UNAVAILABLE */
-int rpc_other_cluster(const struct rpc_call *rpc, struct sti_err *err);
+[[nodiscard]] int rpc_other_cluster(const struct rpc_call *rpc, struct sti_err *err);
 /* Check that the credentials are still valid. Any thread. @return STI_OK, STI_E_UNAUTHENTICATED */
-int rpc_context_recheck(struct rpc_call *rpc, struct sti_err *err);
+[[nodiscard]] int rpc_context_recheck(struct rpc_call *rpc, struct sti_err *err);
 /* Check that an admitted call may continue.
  * @return STI_OK, STI_E_UNAVAILABLE (the node is draining), STI_E_UNAUTHENTICATED (its credentials
  * have expired) */
-int rpc_context_continues(struct rpc_call *rpc, struct sti_err *err);
+[[nodiscard]] int rpc_context_continues(struct rpc_call *rpc, struct sti_err *err);
 struct rpc_shard *rpc_shard_of(struct rpc_call *rpc);
 struct rpc_shard *rpc_shard_at(struct rpc_api *api, uint64_t connection);
 
@@ -272,19 +274,19 @@ void rpc_clients_unpublish(struct rpc_api *api);
  * @param address  a hash of the client's address
  * @return STI_OK; STI_E_THROTTLED (the client has no memory left, or has too many calls and none
  * can be cancelled) */
-int rpc_client_enter(struct rpc_call *rpc, uint64_t address, struct sti_err *err);
+[[nodiscard]] int rpc_client_enter(struct rpc_call *rpc, uint64_t address, struct sti_err *err);
 /* Release the charges of a closed call, if it was counted. @locks rpc->mu held */
 void rpc_client_close(struct rpc_call *rpc);
 /* Count the call as a waiting fetch until it is closed. @return STI_OK, STI_E_THROTTLED */
-int rpc_client_wait(struct rpc_call *rpc, struct sti_err *err);
+[[nodiscard]] int rpc_client_wait(struct rpc_call *rpc, struct sti_err *err);
 /* Count a response of `bytes` as unread by the client until it has been sent. A call has one such
  * response at a time. A client's first response is always accepted. Another call for the same
  * response, with the same `made`, raises the charge to `bytes`; after a refusal the old one stays.
  * @param max_bytes  as for net_unread_charge
  * @param made  the response is built in memory, so it also counts towards the client's memory
  * @return STI_OK, STI_E_THROTTLED */
-int rpc_client_charge(struct rpc_call *rpc, uint64_t bytes, uint64_t max_bytes, bool made,
-                      struct sti_err *err);
+[[nodiscard]] int rpc_client_charge(struct rpc_call *rpc, uint64_t bytes, uint64_t max_bytes,
+                                    bool made, struct sti_err *err);
 /* Reduce the charge of the current response to `left` bytes. */
 void rpc_client_reduce_charge(struct rpc_call *rpc, uint64_t left);
 
@@ -421,7 +423,7 @@ void rpc_advertised_init(struct rpc_api *api);
 /* ---- forward/peer_connections.c ---- */
 /* Begin to forward calls, and to serve those of other nodes.
  * @return STI_OK, or an error of the peer plugin */
-int rpc_links_start(struct rpc_api *api, struct sti_err *err);
+[[nodiscard]] int rpc_links_start(struct rpc_api *api, struct sti_err *err);
 /* Ask the client to connect again if this node is not ready. @thread within rpc_begin */
 void rpc_links_dismiss_if_unready(struct rpc_call *rpc);
 /* Fail the forwarded calls, and take no more from other nodes. May be called again. */
@@ -455,6 +457,6 @@ void rpc_begin_nested(struct rpc_api *api, struct rpc_call *rpc, const struct rp
 /* Count the end of a call. The call must not use `api` afterwards. */
 void rpc_active_drop(struct rpc_api *api, const struct rpc_method *method);
 /* Fill `err` with the message of a node that is shutting down. @return STI_E_UNAVAILABLE */
-int rpc_shutting_down(const struct rpc_api *api, struct sti_err *err);
+[[nodiscard]] int rpc_shutting_down(const struct rpc_api *api, struct sti_err *err);
 
 #endif /* STREAMIT_TRANSPORT_GRPC_API_RPC_H */

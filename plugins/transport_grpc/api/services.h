@@ -217,7 +217,7 @@ struct rpc_api *rpc_new(const struct sti_host *host, const struct rpc_conf *conf
 void rpc_free(struct rpc_api *api);
 /* Find the broker and register metrics. Call it before the transport listens.
  * @return as host->bind; STI_E_CONFIG: no administrator could log in */
-int rpc_start(struct rpc_api *api, struct sti_err *err);
+[[nodiscard]] int rpc_start(struct rpc_api *api, struct sti_err *err);
 /* True if the node has an auth plugin. Valid after rpc_start. */
 bool rpc_authenticates(const struct rpc_api *api);
 /* The broker, from rpc_start until rpc_free. */
@@ -233,13 +233,13 @@ enum { RPC_STOP_PART = 6 };
  * running, so that clients get a typed error.
  * @param self  the plugin's instance, which begins with `struct rpc_api *`
  * @return STI_OK, STI_E_TIMED_OUT */
-int rpc_drain(void *self, uint32_t deadline_ms, struct sti_err *err);
+[[nodiscard]] int rpc_drain(void *self, uint32_t deadline_ms, struct sti_err *err);
 /* End all streams and waiting calls. The transport then stops, and calls rpc_wait. May be called
  * more than once. */
 void rpc_end(struct rpc_api *api);
 /* Wait until no call is left; the broker may still have some after the transport has stopped.
  * @return STI_OK, STI_E_TIMED_OUT */
-int rpc_wait(struct rpc_api *api, uint32_t deadline_ms, struct sti_err *err);
+[[nodiscard]] int rpc_wait(struct rpc_api *api, uint32_t deadline_ms, struct sti_err *err);
 /* The bytes that are charged for calls, with or without credentials. Any thread. */
 uint64_t rpc_memory_bytes(const struct rpc_api *api);
 /* The metric labels of this listener. Valid after rpc_start. */

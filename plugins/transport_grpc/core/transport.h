@@ -85,7 +85,7 @@ struct grpccore_call {
 
 /* ---- slot.c: slots and pollers ---- */
 /* Post all slots. @thread main, after grpc_server_start */
-int grpccore_slots_post(struct grpccore_transport *t, struct sti_err *err);
+[[nodiscard]] int grpccore_slots_post(struct grpccore_transport *t, struct sti_err *err);
 /* A poller's body; returns when the queue is shut down and empty. */
 void *grpccore_poller_main(void *transport);
 bool grpccore_later(struct rpc_call *rpc);
@@ -123,7 +123,7 @@ void grpccore_log_attach(const struct grpccore_transport *t);
 void grpccore_log_detach(const struct grpccore_transport *t);
 
 /* ---- server.c: the gRPC server of one instance ---- */
-int grpccore_server_start(void *self, struct sti_err *err);
-int grpccore_server_stop(void *self, uint32_t deadline_ms, struct sti_err *err);
+[[nodiscard]] int grpccore_server_start(void *self, struct sti_err *err);
+[[nodiscard]] int grpccore_server_stop(void *self, uint32_t deadline_ms, struct sti_err *err);
 
 #endif /* STREAMIT_TRANSPORT_GRPC_CORE_TRANSPORT_H */

@@ -18,9 +18,9 @@ const char *kafka_share_member_problem(const char *member_id);
 
 /* Replace the session of the connection with an empty one. `member_id` must be valid.
  * @return as sti_broker.queue_open */
-int kafka_share_session_open(struct kafka_request *request, const char *group,
-                             const char *member_id, struct sti_queue_session **out,
-                             struct sti_err *err);
+[[nodiscard]] int kafka_share_session_open(struct kafka_request *request, const char *group,
+                                           const char *member_id, struct sti_queue_session **out,
+                                           struct sti_err *err);
 
 /* Find the session for a later request, and advance its epoch.
  * @return KAFKA_NONE; KAFKA_INVALID_SHARE_SESSION_EPOCH; KAFKA_SHARE_SESSION_NOT_FOUND, or instead

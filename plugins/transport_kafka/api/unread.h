@@ -15,7 +15,8 @@ void kafka_drop_records(struct sti_fetch_row *partition);
  * @param size  from net_unread_measure
  * @return STI_OK; STI_E_THROTTLED if the client has no room now, and nothing is charged;
  * STI_E_UNAUTHENTICATED with `err` if its credentials are no longer valid. @thread any */
-int kafka_unread_admit(struct kafka_request *request, struct net_unread *unread,
-                       const struct sti_fetch *call, struct net_fetched size, struct sti_err *err);
+[[nodiscard]] int kafka_unread_admit(struct kafka_request *request, struct net_unread *unread,
+                                     const struct sti_fetch *call, struct net_fetched size,
+                                     struct sti_err *err);
 
 #endif /* STREAMIT_TRANSPORT_KAFKA_API_UNREAD_H */

@@ -128,8 +128,9 @@ bool kafka_decode_header(struct cursor *in, struct kafka_header *header);
  * @return STI_OK; STI_E_INVALID_ARGUMENT if the request is malformed; STI_E_RESOURCE_EXHAUSTED if
  *         it needs more than `bytes_max`; STI_E_MESSAGE_TOO_LARGE if it exceeds KAFKA_ITEMS_MAX;
  *         STI_E_NO_MEMORY */
-int kafka_decode_request(const struct kafka_schema *schema, int16_t version, struct cursor *in,
-                         struct net_arena *arena, uint64_t bytes_max, void **request);
+[[nodiscard]] int kafka_decode_request(const struct kafka_schema *schema, int16_t version,
+                                       struct cursor *in, struct net_arena *arena,
+                                       uint64_t bytes_max, void **request);
 
 /* Encode a whole frame: size, header and response. Everything but the records is copied.
  * @param bytes_max  the most that may be allocated from the arena
@@ -137,9 +138,10 @@ int kafka_decode_request(const struct kafka_schema *schema, int16_t version, str
  *         STI_E_RESOURCE_EXHAUSTED if it needs more than `bytes_max`;
  *         STI_E_THROTTLED if a long frame exceeds the limits of the arena's account;
  *         STI_E_NO_MEMORY */
-int kafka_encode_response(const struct kafka_schema *schema, int16_t version,
-                          int32_t correlation_id, const void *response, struct net_arena *arena,
-                          uint64_t bytes_max, struct kafka_encoded *out);
+[[nodiscard]] int kafka_encode_response(const struct kafka_schema *schema, int16_t version,
+                                        int32_t correlation_id, const void *response,
+                                        struct net_arena *arena, uint64_t bytes_max,
+                                        struct kafka_encoded *out);
 
 /* The same for a message without a header. `type` is the request or the response of the schema. */
 int kafka_decode(const struct kafka_schema *schema, const struct kafka_type *type, int16_t version,

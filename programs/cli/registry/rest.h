@@ -24,10 +24,12 @@ struct rest_request {
 };
 
 /* @return STI_OK, STI_E_NO_MEMORY */
-int rest_init(struct rest *rest, const struct registry_config *config, struct sti_err *err);
+[[nodiscard]] int rest_init(struct rest *rest, const struct registry_config *config,
+                            struct sti_err *err);
 void rest_fini(struct rest *rest);
 /* Like registry_module.call. */
-int rest_send(struct rest *rest, struct rest_request *request, json_t **out, struct sti_err *err);
+[[nodiscard]] int rest_send(struct rest *rest, struct rest_request *request, json_t **out,
+                            struct sti_err *err);
 
 /* False if a password or token would go over the network in clear, and that is not allowed. */
 bool rest_may_log_in(const struct registry_config *config, const char *url);

@@ -61,7 +61,7 @@ void transport_broker_reset(bool secured);
 /* Complete a held call, after a check that its memory has not changed. @thread any */
 void transport_respond(unsigned index);
 /* Implements sti_broker.produce. @thread any */
-int transport_produce(void *self, struct sti_produce *call, struct sti_err *err);
+[[nodiscard]] int transport_produce(void *self, struct sti_produce *call, struct sti_err *err);
 
 /* ---- gateway.c */
 

@@ -134,14 +134,15 @@ struct batch_buf {
 
 /* Grow a buffer to at least `capacity` bytes, and preserve the first `keep` bytes.
  * @return STI_OK; STI_E_NO_MEMORY (the buffer is unchanged) */
-int batch_buf_reserve(struct batch_buf *buf, size_t capacity, size_t keep, struct sti_err *err);
+[[nodiscard]] int batch_buf_reserve(struct batch_buf *buf, size_t capacity, size_t keep,
+                                    struct sti_err *err);
 
 /* Validate the remaining records like sti_batch_iter_next, but faster, without returning them.
  * @param checks  STI_CHECK_KEYS and STI_CHECK_PRODUCER apply
  * @param newest  out: their largest timestamp; INT64_MIN if there are none
  * @return STI_E_END (all are valid); STI_E_CORRUPT_BATCH; STI_E_INVALID_ARGUMENT (no key) */
-int batch_iter_walk(struct sti_batch_iter *iter, uint32_t checks, int64_t *newest,
-                    struct sti_err *err);
+[[nodiscard]] int batch_iter_walk(struct sti_batch_iter *iter, uint32_t checks, int64_t *newest,
+                                  struct sti_err *err);
 
 /* The decompression state of one iterator. It is allocated for the first compressed batch. */
 struct sti_batch_inflater;
@@ -151,8 +152,9 @@ struct sti_batch_inflater;
  * @param state  allocated on first use; free it with batch_inflater_free
  * @return STI_OK (*out_len is set), STI_E_CORRUPT_BATCH, STI_E_MESSAGE_TOO_LARGE (more than `max`
  * bytes), STI_E_UNSUPPORTED (codec), STI_E_NO_MEMORY */
-int batch_inflate(struct sti_batch_inflater **state, uint32_t codec, const uint8_t *in, size_t len,
-                  size_t max, struct batch_buf *out, size_t *out_len, struct sti_err *err);
+[[nodiscard]] int batch_inflate(struct sti_batch_inflater **state, uint32_t codec,
+                                const uint8_t *in, size_t len, size_t max, struct batch_buf *out,
+                                size_t *out_len, struct sti_err *err);
 /* True if the last batch consisted of several frames or gzip members. */
 bool batch_inflater_joined(const struct sti_batch_inflater *state);
 /* Free the state. NULL is ignored. */
@@ -164,9 +166,9 @@ struct batch_deflater;
 /* Compress `len` bytes into `out`, after its first `head` bytes. *out_len excludes `head`.
  * @param state  allocated on first use; free it with batch_deflater_free
  * @return STI_OK, STI_E_NO_MEMORY, STI_E_INTERNAL */
-int batch_deflate(struct batch_deflater **state, int codec, int level, const uint8_t *in,
-                  size_t len, size_t head, struct batch_buf *out, size_t *out_len,
-                  struct sti_err *err);
+[[nodiscard]] int batch_deflate(struct batch_deflater **state, int codec, int level,
+                                const uint8_t *in, size_t len, size_t head, struct batch_buf *out,
+                                size_t *out_len, struct sti_err *err);
 /* Free the state. NULL is ignored. */
 void batch_deflater_free(struct batch_deflater *state);
 

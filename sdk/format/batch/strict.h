@@ -16,7 +16,7 @@ struct sti_batch_inflater *batch_inflater_new_strict(void);
 /* Like sti_batch_iter_next.
  * @param strict  also refuse records that Kafka's consumers cannot read; iter.c lists these
  *                forms */
-int batch_iter_next(struct sti_batch_iter *iter, bool strict, struct sti_record *out,
-                    struct sti_err *err);
+[[nodiscard]] int batch_iter_next(struct sti_batch_iter *iter, bool strict, struct sti_record *out,
+                                  struct sti_err *err);
 
 #endif /* STREAMIT_SDK_FORMAT_BATCH_STRICT_H */

@@ -50,8 +50,8 @@ static void append_ten(struct sti_batch_builder *builder)
     const struct sti_record_header header = {"h", "v", 1, 1};
     for (int i = 0; i < 10; i++) {
         const uint8_t key[] = {(uint8_t)i};
-        sti_batch_builder_append(builder, 1000 - i, key, 1, i % 2 == 0 ? "x" : NULL, 1, &header, 1,
-                                 NULL);
+        (void)sti_batch_builder_append(builder, 1000 - i, key, 1, i % 2 == 0 ? "x" : NULL, 1,
+                                       &header, 1, NULL);
     }
     sti_batch_builder_producer(builder, 7, 1, 100);
 }
@@ -149,10 +149,10 @@ static void null_and_empty_bytes(void **state)
     assert_int_equal(sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL), STI_OK);
 
     /* The lengths of null keys and values say nothing. */
-    sti_batch_builder_append(builder, 1000, NULL, 9, NULL, 9, NULL, 0, NULL);
-    sti_batch_builder_append(builder, 1001, "", 0, "", 0, NULL, 0, NULL);
-    sti_batch_builder_append(builder, 999, NULL, 0, "", 0, NULL, 0, NULL);
-    sti_batch_builder_append(builder, 1000, "", 0, NULL, 0, headers, 2, NULL);
+    (void)sti_batch_builder_append(builder, 1000, NULL, 9, NULL, 9, NULL, 0, NULL);
+    (void)sti_batch_builder_append(builder, 1001, "", 0, "", 0, NULL, 0, NULL);
+    (void)sti_batch_builder_append(builder, 999, NULL, 0, "", 0, NULL, 0, NULL);
+    (void)sti_batch_builder_append(builder, 1000, "", 0, NULL, 0, headers, 2, NULL);
     assert_int_equal(sti_batch_builder_count(builder), 4);
     assert_int_equal(sti_batch_builder_len(builder), STI_BATCH_HEADER_LEN + sizeof records);
     assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
@@ -336,8 +336,8 @@ static void timestamps(void **state)
         size_t len;
 
         assert_int_equal(sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL), STI_OK);
-        sti_batch_builder_append(builder, rows[i][0], NULL, 0, "a", 1, NULL, 0, NULL);
-        sti_batch_builder_append(builder, rows[i][1], NULL, 0, "b", 1, NULL, 0, NULL);
+        (void)sti_batch_builder_append(builder, rows[i][0], NULL, 0, "a", 1, NULL, 0, NULL);
+        (void)sti_batch_builder_append(builder, rows[i][1], NULL, 0, "b", 1, NULL, 0, NULL);
         assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
 
         memset(&iter, 0, sizeof iter);

@@ -18,6 +18,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "streamit/nodiscard.h"
 #include "streamit/slice.h"
 #include "streamit/status.h"
 
@@ -113,7 +114,7 @@ void sti_work_end(struct sti_work *work);
 /* For `stop`: wait until all work has ended.
  * @return STI_OK, or STI_E_TIMED_OUT after deadline_ms. `stop` passes that error on, and the kernel
  * then keeps the plugin in memory. */
-int sti_work_wait(struct sti_work *work, uint32_t deadline_ms, struct sti_err *err);
+STI_NODISCARD int sti_work_wait(struct sti_work *work, uint32_t deadline_ms, struct sti_err *err);
 
 /* ---- small files */
 
@@ -147,28 +148,28 @@ struct sti_batch_header;
  * @param call  the engine's append, read or sync
  * @param op  as for that function, but `done` is not called; the results are in `op` on return
  * @return the status that `call` returned, or that it passed to `done` */
-int sti_storage_append_wait(int (*call)(struct sti_storage_partition *part,
-                                        struct sti_storage_append *op),
-                            struct sti_storage_partition *part, struct sti_storage_append *op,
-                            struct sti_err *err);
+STI_NODISCARD int sti_storage_append_wait(int (*call)(struct sti_storage_partition *part,
+                                                      struct sti_storage_append *op),
+                                          struct sti_storage_partition *part,
+                                          struct sti_storage_append *op, struct sti_err *err);
 /* Like sti_storage_append_wait, for a read. */
-int sti_storage_read_wait(int (*call)(struct sti_storage_partition *part,
-                                      struct sti_storage_read *op),
-                          struct sti_storage_partition *part, struct sti_storage_read *op,
-                          struct sti_err *err);
+STI_NODISCARD int sti_storage_read_wait(int (*call)(struct sti_storage_partition *part,
+                                                    struct sti_storage_read *op),
+                                        struct sti_storage_partition *part,
+                                        struct sti_storage_read *op, struct sti_err *err);
 /* Like sti_storage_append_wait, for a sync. */
-int sti_storage_sync_wait(int (*call)(struct sti_storage_partition *part,
-                                      struct sti_storage_sync *op),
-                          struct sti_storage_partition *part, struct sti_storage_sync *op,
-                          struct sti_err *err);
+STI_NODISCARD int sti_storage_sync_wait(int (*call)(struct sti_storage_partition *part,
+                                                    struct sti_storage_sync *op),
+                                        struct sti_storage_partition *part,
+                                        struct sti_storage_sync *op, struct sti_err *err);
 /* Implement the slot `headers` with the slot `read`, for an engine that cannot read headers without
  * records. The plugin must link libstreamit-batch.
  * @return as `headers` in storage.h */
-int sti_storage_headers(int (*read)(struct sti_storage_partition *part,
-                                    struct sti_storage_read *op),
-                        struct sti_storage_partition *part, int64_t offset, int64_t end_offset,
-                        int (*visit)(void *arg, const struct sti_batch_header *header), void *arg,
-                        struct sti_err *err);
+STI_NODISCARD int
+sti_storage_headers(int (*read)(struct sti_storage_partition *part, struct sti_storage_read *op),
+                    struct sti_storage_partition *part, int64_t offset, int64_t end_offset,
+                    int (*visit)(void *arg, const struct sti_batch_header *header), void *arg,
+                    struct sti_err *err);
 
 #ifdef __cplusplus
 }

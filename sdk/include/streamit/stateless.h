@@ -8,9 +8,11 @@
 
 #include "streamit/plugin.h"
 
+#include "streamit/nodiscard.h"
+
 /* Make the host the instance. @return STI_OK */
-static inline int sti_stateless_create(const struct sti_host *host, const void *conf, void **self,
-                                       struct sti_err *err)
+STI_NODISCARD static inline int sti_stateless_create(const struct sti_host *host, const void *conf,
+                                                     void **self, struct sti_err *err)
 {
     (void)conf;
     (void)err;
@@ -20,7 +22,7 @@ static inline int sti_stateless_create(const struct sti_host *host, const void *
 }
 
 /* Nothing has to start. @return STI_OK */
-static inline int sti_stateless_start(void *self, struct sti_err *err)
+STI_NODISCARD static inline int sti_stateless_start(void *self, struct sti_err *err)
 {
     (void)self;
     (void)err;
@@ -28,7 +30,8 @@ static inline int sti_stateless_start(void *self, struct sti_err *err)
 }
 
 /* Nothing has to stop. @return STI_OK */
-static inline int sti_stateless_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
+STI_NODISCARD static inline int sti_stateless_stop(void *self, uint32_t deadline_ms,
+                                                   struct sti_err *err)
 {
     (void)self;
     (void)deadline_ms;

@@ -61,8 +61,9 @@ bool rpc_produce_is_long(const struct sti_slice *spans, size_t count);
  * UTF-8, a topic id of another length, unknown acks or compression, records beside a batch), with
  * the field's name; STI_E_RESOURCE_EXHAUSTED (more than partitions_max partitions); STI_E_THROTTLED
  * (the arena's client has no memory for the partitions); STI_E_NO_MEMORY */
-int rpc_produce_decode(struct net_arena *arena, enum rpc_produce_kind kind,
-                       const struct sti_slice *spans, size_t count, size_t partitions_max,
-                       struct rpc_produce **out, struct sti_err *err);
+[[nodiscard]] int rpc_produce_decode(struct net_arena *arena, enum rpc_produce_kind kind,
+                                     const struct sti_slice *spans, size_t count,
+                                     size_t partitions_max, struct rpc_produce **out,
+                                     struct sti_err *err);
 
 #endif /* STREAMIT_GRPC_CODEC_PRODUCE_DECODE_H */

@@ -51,8 +51,8 @@ void rpc_text_sanitize(uint8_t *data, size_t len);
 /* Check that `data` is a message of that type, with at most `fields_max` fields in it and its
  * sub-messages. Unknown fields are skipped.
  * @return STI_OK, STI_E_INVALID_ARGUMENT with the message's name and the reason */
-int rpc_wire_check(const ProtobufCMessageDescriptor *type, const uint8_t *data, size_t len,
-                   size_t fields_max, struct sti_err *err);
+[[nodiscard]] int rpc_wire_check(const ProtobufCMessageDescriptor *type, const uint8_t *data,
+                                 size_t len, size_t fields_max, struct sti_err *err);
 
 /* An allocator for protobuf-c that allocates from `arena` and never frees. */
 ProtobufCAllocator rpc_arena_allocator(struct net_arena *arena);

@@ -46,6 +46,6 @@ struct rpc_decoding {
  * but the records are malformed); STI_E_MESSAGE_TOO_LARGE (it decompresses to more than
  * STI_BATCH_INFLATED_MAX); STI_E_UNSUPPORTED; STI_E_NO_MEMORY; an error of `admit`;
  * RPC_FOUND_LARGE (with `small_only`, if no record precedes the large batch) */
-int rpc_batches_decode(struct rpc_decoding *d, struct sti_err *err);
+[[nodiscard]] int rpc_batches_decode(struct rpc_decoding *d, struct sti_err *err);
 
 #endif /* STREAMIT_GRPC_CODEC_RECORDS_DECODE_H */

@@ -19,9 +19,10 @@ struct rpc_batches {
  * STI_E_MESSAGE_TOO_LARGE (more than bytes_max, or twice that in all partitions); STI_E_THROTTLED
  * (the arena's client has no memory for the batches); STI_E_NO_MEMORY, STI_E_INTERNAL. Free
  * `batches` in any case. */
-int rpc_records_encode(struct net_arena *arena, struct rpc_produce *produce, uint64_t bytes_max,
-                       int64_t now_ms, struct rpc_batches *batches, uint64_t *copied,
-                       struct sti_err *err);
+[[nodiscard]] int rpc_records_encode(struct net_arena *arena, struct rpc_produce *produce,
+                                     uint64_t bytes_max, int64_t now_ms,
+                                     struct rpc_batches *batches, uint64_t *copied,
+                                     struct sti_err *err);
 void rpc_batches_free(struct rpc_batches *batches);
 
 #endif /* STREAMIT_GRPC_CODEC_RECORDS_ENCODE_H */

@@ -42,7 +42,7 @@ static inline uint64_t rpc_job_now_us(const struct rpc_job *job)
 /* Ask for a step at `due_us` or earlier. The next step must ask again. */
 void rpc_job_wake_at(struct rpc_job *job, uint64_t due_us);
 /* @return STI_OK, STI_E_CANCELLED (the call is closed), or as rpc_context_continues */
-int rpc_job_check(struct rpc_job *job, struct sti_err *err);
+[[nodiscard]] int rpc_job_check(struct rpc_job *job, struct sti_err *err);
 /* Ask for the next message of a stream, unless that was already done. */
 void rpc_job_read(struct rpc_job *job);
 /* Take the message that has arrived, or else ask for one.
@@ -51,7 +51,8 @@ bool rpc_job_receive(struct rpc_job *job);
 /* True while the last message is being sent. A step follows when that ends. */
 bool rpc_job_is_writing(struct rpc_job *job);
 /* Send what the builder has as one message of a stream. @return STI_OK, STI_E_INTERNAL */
-int rpc_job_send(struct rpc_job *job, struct rpc_builder *builder, struct sti_err *err);
+[[nodiscard]] int rpc_job_send(struct rpc_job *job, struct rpc_builder *builder,
+                               struct sti_err *err);
 /* End the call with a status, or a unary call with a response. No subcall may be in progress, and
  * no further step runs. */
 void rpc_job_end(struct rpc_job *job, int code, const struct sti_err *err);

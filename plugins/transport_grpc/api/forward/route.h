@@ -82,10 +82,12 @@ struct rpc_route {
 struct rpc_route *rpc_route_new(struct rpc_job *job, const struct rpc_method *method);
 /* Give the route a decoded request, whose strings it borrows.
  * @return STI_OK, STI_E_THROTTLED, STI_E_NO_MEMORY, STI_E_UNAVAILABLE (`x-node` names no node) */
-int rpc_route_request(struct rpc_route *route, ProtobufCMessage *request, struct sti_err *err);
+[[nodiscard]] int rpc_route_request(struct rpc_route *route, ProtobufCMessage *request,
+                                    struct sti_err *err);
 /* Give a route of Produce the message that the job has received.
  * @return as rpc_produce_read */
-int rpc_route_produce(struct rpc_route *route, enum rpc_produce_kind kind, struct sti_err *err);
+[[nodiscard]] int rpc_route_produce(struct rpc_route *route, enum rpc_produce_kind kind,
+                                    struct sti_err *err);
 /* Hash a partition of an entry's topic, as for `key`. */
 uint64_t rpc_route_key(const struct rpc_route_partition *entry, int32_t partition);
 /* Decode the result of an entry of Fetch, without its records.

@@ -54,8 +54,9 @@ struct rpc_fetch_out {
 
 /* Check the number of partitions.
  * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_RESOURCE_EXHAUSTED */
-int rpc_fetch_check_count(const struct rpc_call *rpc, const Streamit__V1__FetchRequest *request,
-                          struct sti_err *err);
+[[nodiscard]] int rpc_fetch_check_count(const struct rpc_call *rpc,
+                                        const Streamit__V1__FetchRequest *request,
+                                        struct sti_err *err);
 /* Decode the request of a call.
  * @param bytes_default  max_bytes for a request that has none
  * @return NULL if the request was refused; the call has then been finished */
@@ -72,7 +73,8 @@ bool rpc_fetch_needs_executor(const struct rpc_fetch *fetch);
 /* Charge the files that the partitions keep open, before they wait in the fair queue. If there are
  * too many, copy their small parts into `arena`.
  * @return as rpc_client_charge */
-int rpc_fetch_charge_files(struct rpc_fetch *fetch, struct net_arena *arena, struct sti_err *err);
+[[nodiscard]] int rpc_fetch_charge_files(struct rpc_fetch *fetch, struct net_arena *arena,
+                                         struct sti_err *err);
 /* Run fetch->task through the fair queue, to decode the partitions or to continue at a large batch.
  * The task must begin with rpc_fetch_resume. */
 void rpc_fetch_post(struct rpc_fetch *fetch);
@@ -82,13 +84,15 @@ bool rpc_fetch_resume(struct rpc_fetch *fetch);
 /* Charge the bytes of the response to the client. If it would keep too many files open,
  * copy their small parts into `arena`.
  * @return as rpc_client_charge */
-int rpc_fetch_charge(struct rpc_fetch *fetch, struct net_arena *arena, struct sti_err *err);
+[[nodiscard]] int rpc_fetch_charge(struct rpc_fetch *fetch, struct net_arena *arena,
+                                   struct sti_err *err);
 
 /* Add the next completed partition to the message, and decode it if the client asked for that. The
  * first record is returned even if it exceeds max_bytes. The slices of a partition with an error
  * are released.
  * @return STI_OK, STI_E_NO_MEMORY, RPC_FOUND_LARGE (the partition was not added) */
-int rpc_fetch_out(struct rpc_fetch *fetch, struct net_arena *arena, struct sti_err *err);
+[[nodiscard]] int rpc_fetch_out(struct rpc_fetch *fetch, struct net_arena *arena,
+                                struct sti_err *err);
 /* Release the slices that rpc_fetch_encode has not taken over. */
 void rpc_fetch_out_free(struct rpc_fetch_out *outs, size_t count);
 

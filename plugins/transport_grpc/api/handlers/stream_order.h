@@ -20,8 +20,8 @@ struct rpc_order_table {
 /* Number each batch of a request, and keep its partition's entry until rpc_order_table_drop.
  * @param count_max  the most partitions that the table may hold
  * @return STI_OK; STI_E_RESOURCE_EXHAUSTED: the request keeps no entry */
-int rpc_order_table_take(struct rpc_order_table *table, struct rpc_produce *produce,
-                         size_t count_max, struct sti_err *err);
+[[nodiscard]] int rpc_order_table_take(struct rpc_order_table *table, struct rpc_produce *produce,
+                                       size_t count_max, struct sti_err *err);
 /* Release the entries of a request that is complete or abandoned. */
 void rpc_order_table_drop(struct rpc_produce *produce);
 /* Free the table. No batch may be in progress. */
