@@ -43,7 +43,7 @@ struct loss_round {
     struct loss_answer {
         struct sti_peer_call call;
         Streamit__Internal__LossResponse *response; /* NULL if the node has not answered */
-    } * answers;
+    } *answers;
 };
 
 /* Free the last answers, ask, and post `then` when all nodes have answered or failed.

@@ -41,6 +41,8 @@
 
 #include "streamit/record_batch.h"
 
+#include "streamit/nodiscard.h"
+
 #ifdef __cplusplus
 extern "C" {
 #endif
@@ -80,8 +82,9 @@ STI_API void sti_command_log_header_put(uint8_t out[STI_COMMAND_LOG_HEADER_LEN],
  * @param pos  out, after an error: the position of the fault
  * @return STI_OK, STI_E_DATA_LOSS, STI_E_UNSUPPORTED (format version). The message does not name
  * the file or the position. */
-STI_API int sti_command_log_header_get(const uint8_t *data, size_t len, uint64_t *base, size_t *pos,
-                                       struct sti_err *err);
+STI_NODISCARD STI_API int sti_command_log_header_get(const uint8_t *data, size_t len,
+                                                     uint64_t *base, size_t *pos,
+                                                     struct sti_err *err);
 
 /* Write the head and the end mark around a payload that is at out + STI_COMMAND_FRAME_HEAD_LEN.
  * `len` is the length of the frame. The padding after it is not touched. */
@@ -96,16 +99,17 @@ STI_API int sti_command_frame_judge(const uint8_t *data, size_t got,
 /* Get the next command of a valid frame. Begin with *taken = 0 and *at = 0.
  * @return STI_OK with the bytes borrowed; STI_E_END after the last; STI_E_DATA_LOSS (a command
  * exceeds its frame, or bytes are left over) */
-STI_API int sti_command_next(const uint8_t *data, const struct sti_command_frame *frame,
-                             uint32_t *taken, size_t *at, const uint8_t **command, size_t *len);
+STI_NODISCARD STI_API int sti_command_next(const uint8_t *data,
+                                           const struct sti_command_frame *frame, uint32_t *taken,
+                                           size_t *at, const uint8_t **command, size_t *len);
 
 /* Write the head of a snapshot. */
 STI_API void sti_command_snapshot_put(uint8_t out[STI_COMMAND_SNAPSHOT_HEAD_LEN],
                                       const struct sti_command_snapshot *snapshot);
 /* Decode the head of a snapshot. @return as sti_command_log_header_get */
-STI_API int sti_command_snapshot_get(const uint8_t *data, size_t len,
-                                     struct sti_command_snapshot *out, size_t *pos,
-                                     struct sti_err *err);
+STI_NODISCARD STI_API int sti_command_snapshot_get(const uint8_t *data, size_t len,
+                                                   struct sti_command_snapshot *out, size_t *pos,
+                                                   struct sti_err *err);
 
 /* Classify a file by its name, and get its index. A note is a snapshot with index 0.
  * @return 'l' for a log, 's' for a snapshot, 0 for neither */

@@ -33,6 +33,8 @@
 
 #include "streamit/record_batch.h"
 
+#include "streamit/nodiscard.h"
+
 #ifdef __cplusplus
 extern "C" {
 #endif
@@ -97,22 +99,23 @@ STI_API void sti_log_walk_init(struct sti_log_walk *walk, sti_log_read_fn *read,
 /* Read `len` bytes at `pos`, at most the buffer's capacity. *out is valid until the next call.
  * @return STI_OK; STI_E_WOULD_BLOCK; STI_E_IO; STI_E_DATA_LOSS (the bytes extend beyond the file or
  * the limit) */
-STI_API int sti_log_walk_bytes(struct sti_log_walk *walk, uint64_t pos, size_t len,
-                               const uint8_t **out, struct sti_err *err);
+STI_NODISCARD STI_API int sti_log_walk_bytes(struct sti_log_walk *walk, uint64_t pos, size_t len,
+                                             const uint8_t **out, struct sti_err *err);
 /* Decode the header at `pos`, where a batch begins; the next one begins total_len further on.
  * @return STI_OK; STI_E_END at the limit; STI_E_DATA_LOSS (no batch there, or one that passes the
  * limit: the message says the position and why); STI_E_WOULD_BLOCK; STI_E_IO */
-STI_API int sti_log_walk_header(struct sti_log_walk *walk, uint64_t pos,
-                                struct sti_batch_header *out, struct sti_err *err);
+STI_NODISCARD STI_API int sti_log_walk_header(struct sti_log_walk *walk, uint64_t pos,
+                                              struct sti_batch_header *out, struct sti_err *err);
 /* Like sti_log_walk_header, but also verify the checksum. @return as sti_log_walk_header */
-STI_API int sti_log_walk_prove(struct sti_log_walk *walk, uint64_t pos,
-                               struct sti_batch_header *out, struct sti_err *err);
+STI_NODISCARD STI_API int sti_log_walk_prove(struct sti_log_walk *walk, uint64_t pos,
+                                             struct sti_batch_header *out, struct sti_err *err);
 /* Find the first valid batch at or after `pos` that can follow offset `floor`. Its base offset must
  * be at least `floor`, and plausible for the size of the log. Corrupted lengths cannot make the
  * search slow: each position costs at most two kilobytes of work.
  * @return STI_OK with *found and *out; STI_E_NOT_FOUND; STI_E_WOULD_BLOCK; STI_E_IO */
-STI_API int sti_log_walk_find(struct sti_log_walk *walk, uint64_t pos, int64_t floor,
-                              uint64_t *found, struct sti_batch_header *out, struct sti_err *err);
+STI_NODISCARD STI_API int sti_log_walk_find(struct sti_log_walk *walk, uint64_t pos, int64_t floor,
+                                            uint64_t *found, struct sti_batch_header *out,
+                                            struct sti_err *err);
 
 #define STI_LOG_PADDING     0xfdu   /* fills the end of an active segment; begins no batch */
 #define STI_LOG_PADDING_MAX 262144u /* bytes */
@@ -168,8 +171,8 @@ STI_API struct sti_time_entry sti_time_entry_get(const uint8_t in[STI_TIME_ENTRY
  *                      topic_id: <32 lower case hexadecimal digits> */
 STI_API int sti_meta_format(char *out, size_t size, const uint8_t topic_id[16]);
 /* Parse the file partition.metadata. */
-STI_API int sti_meta_parse(const char *text, size_t len, uint8_t topic_id[16], size_t *pos,
-                           struct sti_err *err);
+STI_NODISCARD STI_API int sti_meta_parse(const char *text, size_t len, uint8_t topic_id[16],
+                                         size_t *pos, struct sti_err *err);
 
 /* recovery-point:  1
  *                  <recovery point> <boot id, or ->
@@ -211,8 +214,9 @@ STI_API int sti_recovery_point_format(char *out, size_t size,
 /* Parse the file recovery-point.
  * @param segments  out, may be NULL: the position of the first segment line, for
  * sti_recovery_segment_next */
-STI_API int sti_recovery_point_parse(const char *text, size_t len, struct sti_recovery_point *out,
-                                     size_t *segments, size_t *pos, struct sti_err *err);
+STI_NODISCARD STI_API int sti_recovery_point_parse(const char *text, size_t len,
+                                                   struct sti_recovery_point *out, size_t *segments,
+                                                   size_t *pos, struct sti_err *err);
 /* Get the next segment of a parsed text, and advance *at. @return false after the last one */
 STI_API bool sti_recovery_segment_next(const char *text, size_t *at, struct sti_log_segment *out);
 
@@ -220,8 +224,8 @@ STI_API bool sti_recovery_segment_next(const char *text, size_t *at, struct sti_
  *                                   <offset> */
 STI_API int sti_offset_format(char *out, size_t size, int64_t offset);
 /* Parse the file log-start-offset. */
-STI_API int sti_offset_parse(const char *text, size_t len, int64_t *offset, size_t *pos,
-                             struct sti_err *err);
+STI_NODISCARD STI_API int sti_offset_parse(const char *text, size_t len, int64_t *offset,
+                                           size_t *pos, struct sti_err *err);
 
 /* leader-epoch-checkpoint:  0
  *                           <count of lines that follow>
@@ -240,8 +244,8 @@ STI_API int sti_epochs_format(char *out, size_t size, const struct sti_epoch_ent
  * checks that epochs and offsets ascend.
  * @return STI_OK; STI_E_END after the last line; STI_E_UNSUPPORTED; STI_E_DATA_LOSS, with *at at
  * the fault */
-STI_API int sti_epochs_next(const char *text, size_t len, size_t *at, struct sti_epoch_entry *out,
-                            struct sti_err *err);
+STI_NODISCARD STI_API int sti_epochs_next(const char *text, size_t len, size_t *at,
+                                          struct sti_epoch_entry *out, struct sti_err *err);
 
 /* damage:  0
  *          <segment> <from position> <to position> <from offset> <to offset> <CRC-32C>   one a line
@@ -261,11 +265,11 @@ struct sti_damage_range {
 /* Append the line of one range to the text, and advance *len, which starts at 0. A NULL range
  * appends the checksum line. STI_DAMAGE_FILE_MAX bytes are always enough.
  * @return STI_OK; STI_E_INVALID_ARGUMENT (the line does not fit) */
-STI_API int sti_damage_put(char *out, size_t size, size_t *len,
-                           const struct sti_damage_range *range);
+STI_NODISCARD STI_API int sti_damage_put(char *out, size_t size, size_t *len,
+                                         const struct sti_damage_range *range);
 /* Parse the next range. Use and errors are those of sti_epochs_next. */
-STI_API int sti_damage_next(const char *text, size_t len, size_t *at, struct sti_damage_range *out,
-                            struct sti_err *err);
+STI_NODISCARD STI_API int sti_damage_next(const char *text, size_t len, size_t *at,
+                                          struct sti_damage_range *out, struct sti_err *err);
 
 #ifdef __cplusplus
 }

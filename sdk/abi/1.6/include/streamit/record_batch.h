@@ -42,6 +42,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "streamit/nodiscard.h"
 #include "streamit/slice.h"
 #include "streamit/status.h"
 
@@ -111,8 +112,9 @@ STI_API uint32_t sti_crc32c(uint32_t crc, const void *data, size_t len);
  * batch length >= 49, last offset delta >= 0, record count >= 0, offsets that do not overflow.
  * @return STI_OK; STI_E_WOULD_BLOCK when fewer than 61 bytes are there (*out untouched);
  * STI_E_CORRUPT_BATCH; STI_E_UNSUPPORTED for a magic other than 2 */
-STI_API int sti_batch_header_decode(const uint8_t *data, size_t len, struct sti_batch_header *out,
-                                    struct sti_err *err);
+STI_NODISCARD STI_API int sti_batch_header_decode(const uint8_t *data, size_t len,
+                                                  struct sti_batch_header *out,
+                                                  struct sti_err *err);
 
 /* The checks that sti_batch_check can make beyond the header.
  *
@@ -154,14 +156,16 @@ STI_API int sti_batch_header_decode(const uint8_t *data, size_t len, struct sti_
  * STI_E_INVALID_ARGUMENT (a rule of STI_CHECK_PRODUCER, or a slice not in memory);
  * STI_E_MESSAGE_TOO_LARGE; STI_E_UNSUPPORTED (magic, codec); STI_E_NO_MEMORY. The message says
  * which field, expected and found. */
-STI_API int sti_batch_check(const struct sti_slice *slices, size_t count, uint32_t checks,
-                            uint64_t max_len, struct sti_batch_header *out, struct sti_err *err);
+STI_NODISCARD STI_API int sti_batch_check(const struct sti_slice *slices, size_t count,
+                                          uint32_t checks, uint64_t max_len,
+                                          struct sti_batch_header *out, struct sti_err *err);
 
 /* sti_batch_check that also adds the bytes that it has decompressed to *inflated. If the
  * decompression fails, the number is an upper estimate. */
-STI_API int sti_batch_check_counted(const struct sti_slice *slices, size_t count, uint32_t checks,
-                                    uint64_t max_len, struct sti_batch_header *out,
-                                    uint64_t *inflated, struct sti_err *err);
+STI_NODISCARD STI_API int sti_batch_check_counted(const struct sti_slice *slices, size_t count,
+                                                  uint32_t checks, uint64_t max_len,
+                                                  struct sti_batch_header *out, uint64_t *inflated,
+                                                  struct sti_err *err);
 
 /* Write bytes 0-15 of a batch: base offset, batch length (total_len - 12), leader epoch. */
 STI_API void sti_batch_patch(uint8_t head[STI_BATCH_PATCH_LEN], int64_t base_offset,
@@ -265,28 +269,30 @@ struct sti_batch_iter {
  * before, even after an error; its buffers are reused. Does not check the CRC: see sti_batch_check.
  * @return STI_OK, STI_E_CORRUPT_BATCH, STI_E_UNSUPPORTED, STI_E_MESSAGE_TOO_LARGE, STI_E_NO_MEMORY
  */
-STI_API int sti_batch_iter_init(struct sti_batch_iter *iter, const uint8_t *data, size_t len,
-                                size_t inflated_max, struct sti_err *err);
+STI_NODISCARD STI_API int sti_batch_iter_init(struct sti_batch_iter *iter, const uint8_t *data,
+                                              size_t len, size_t inflated_max, struct sti_err *err);
 /* Like sti_batch_iter_init, for a batch that is scattered over `count` slices in memory. The slices
  * and their bytes are borrowed until the last record has been used. Records are read in place. Only
  * a record that straddles slices is copied, and a compressed batch before it is decompressed.
  * @return as sti_batch_iter_init, and STI_E_INVALID_ARGUMENT (a slice is not in memory) */
-STI_API int sti_batch_iter_init_slices(struct sti_batch_iter *iter, const struct sti_slice *slices,
-                                       size_t count, size_t inflated_max, struct sti_err *err);
+STI_NODISCARD STI_API int sti_batch_iter_init_slices(struct sti_batch_iter *iter,
+                                                     const struct sti_slice *slices, size_t count,
+                                                     size_t inflated_max, struct sti_err *err);
 /* sti_batch_check_counted that keeps the records which STI_CHECK_RECORDS has decompressed. After
  * STI_OK, `iter` is at the first record. To read the records more than once, read copies of the
  * struct, one after the other. Since ABI 1.1.
  * @param iter  all zero. Call sti_batch_iter_fini for it, also after an error, and not for a
  *              copy */
-STI_API int sti_batch_check_and_iter(const struct sti_slice *slices, size_t count, uint32_t checks,
-                                     uint64_t max_len, struct sti_batch_header *out,
-                                     uint64_t *inflated, struct sti_batch_iter *iter,
-                                     struct sti_err *err);
+STI_NODISCARD STI_API int sti_batch_check_and_iter(const struct sti_slice *slices, size_t count,
+                                                   uint32_t checks, uint64_t max_len,
+                                                   struct sti_batch_header *out, uint64_t *inflated,
+                                                   struct sti_batch_iter *iter,
+                                                   struct sti_err *err);
 /* Read the next record.
  * @return STI_OK; STI_E_END after the last one (*err is unchanged); STI_E_CORRUPT_BATCH, which all
  * later calls return too */
-STI_API int sti_batch_iter_next(struct sti_batch_iter *iter, struct sti_record *out,
-                                struct sti_err *err);
+STI_NODISCARD STI_API int sti_batch_iter_next(struct sti_batch_iter *iter, struct sti_record *out,
+                                              struct sti_err *err);
 /* Free the buffers. Safe on a zeroed iterator. */
 STI_API void sti_batch_iter_fini(struct sti_batch_iter *iter);
 
@@ -294,8 +300,9 @@ STI_API void sti_batch_iter_fini(struct sti_batch_iter *iter);
  * record.headers + record.headers_len. Name and value are borrowed; a null value has value_len -1.
  * @return STI_OK with *pos advanced, STI_E_END, STI_E_CORRUPT_BATCH (never for headers of a record
  * that sti_batch_iter_next gave) */
-STI_API int sti_record_header_next(const uint8_t **pos, const uint8_t *end, const char **name,
-                                   uint32_t *name_len, const uint8_t **value, int64_t *value_len);
+STI_NODISCARD STI_API int sti_record_header_next(const uint8_t **pos, const uint8_t *end,
+                                                 const char **name, uint32_t *name_len,
+                                                 const uint8_t **value, int64_t *value_len);
 
 /* ---- building */
 
@@ -313,8 +320,8 @@ struct sti_record_header {
  * @param codec  enum sti_codec
  * @param level  compression level in the codec's own terms, 0: its default; ignored by snappy
  * @return STI_OK, STI_E_UNSUPPORTED (codec), STI_E_NO_MEMORY */
-STI_API int sti_batch_builder_new(struct sti_batch_builder **out, int codec, int level,
-                                  struct sti_err *err);
+STI_NODISCARD STI_API int sti_batch_builder_new(struct sti_batch_builder **out, int codec,
+                                                int level, struct sti_err *err);
 /* Free a builder. NULL is ignored. */
 STI_API void sti_batch_builder_free(struct sti_batch_builder *builder);
 /* Forget the records, keep the buffers. */
@@ -328,10 +335,12 @@ STI_API void sti_batch_builder_lend(struct sti_batch_builder *builder, uint8_t *
 /* Append one record. key NULL: null key; value NULL: null value. Bytes are copied.
  * @return STI_OK, STI_E_MESSAGE_TOO_LARGE (the batch would pass 2^31 - 1 bytes or records),
  * STI_E_NO_MEMORY; the batch is then unchanged */
-STI_API int sti_batch_builder_append(struct sti_batch_builder *builder, int64_t timestamp_ms,
-                                     const void *key, size_t key_len, const void *value,
-                                     size_t value_len, const struct sti_record_header *headers,
-                                     size_t header_count, struct sti_err *err);
+STI_NODISCARD STI_API int sti_batch_builder_append(struct sti_batch_builder *builder,
+                                                   int64_t timestamp_ms, const void *key,
+                                                   size_t key_len, const void *value,
+                                                   size_t value_len,
+                                                   const struct sti_record_header *headers,
+                                                   size_t header_count, struct sti_err *err);
 /* The number of records in the batch. */
 STI_API uint32_t sti_batch_builder_count(const struct sti_batch_builder *builder);
 /* The current length of the batch in bytes, before compression. */
@@ -350,8 +359,9 @@ STI_API void sti_batch_builder_rewrite(struct sti_batch_builder *builder,
                                        const struct sti_batch_header *header);
 /* Copy a record into the batch that is being rewritten. Call it in the order of the offsets.
  * @return as sti_batch_builder_append */
-STI_API int sti_batch_builder_keep(struct sti_batch_builder *builder,
-                                   const struct sti_record *record, struct sti_err *err);
+STI_NODISCARD STI_API int sti_batch_builder_keep(struct sti_batch_builder *builder,
+                                                 const struct sti_record *record,
+                                                 struct sti_err *err);
 /* Finish the batch: compress, write header and CRC, base offset 0, leader epoch -1. *data is
  * borrowed until the next append, finish, reset or free; the records stay, so that more may be
  * appended and the batch finished again. A batch that compression would enlarge is still stored
@@ -359,8 +369,9 @@ STI_API int sti_batch_builder_keep(struct sti_batch_builder *builder,
  * A rewritten batch keeps its base offset and leader epoch, and may have no records.
  * @return STI_OK, STI_E_PRECONDITION (no records), STI_E_NO_MEMORY, STI_E_INTERNAL (codec failure)
  */
-STI_API int sti_batch_builder_finish(struct sti_batch_builder *builder, const uint8_t **data,
-                                     size_t *len, struct sti_err *err);
+STI_NODISCARD STI_API int sti_batch_builder_finish(struct sti_batch_builder *builder,
+                                                   const uint8_t **data, size_t *len,
+                                                   struct sti_err *err);
 
 /* ---- codecs */
 
@@ -377,7 +388,7 @@ STI_API size_t sti_varint_put(uint8_t *out, int64_t value);
 STI_API size_t sti_varint_len(int64_t value);
 /* Read a varint at *pos.
  * @return STI_OK with *pos advanced, STI_E_CORRUPT_BATCH (cut or longer than 10 bytes) */
-STI_API int sti_varint_get(const uint8_t **pos, const uint8_t *end, int64_t *out);
+STI_NODISCARD STI_API int sti_varint_get(const uint8_t **pos, const uint8_t *end, int64_t *out);
 
 #ifdef __cplusplus
 }

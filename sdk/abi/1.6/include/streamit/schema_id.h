@@ -13,6 +13,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "streamit/nodiscard.h"
 #include "streamit/plugin.h"
 #include "streamit/record_batch.h"
 
@@ -99,8 +100,8 @@ static inline const uint8_t *sti_schema_id_header(const struct sti_record *recor
 
 /* Read the schema of a key or value that is not null.
  * @return STI_OK; STI_E_INVALID_ARGUMENT if the record names none */
-static inline int sti_schema_id_read(const struct sti_record *record, bool is_key,
-                                     struct sti_schema_id *out, struct sti_err *err)
+STI_NODISCARD static inline int sti_schema_id_read(const struct sti_record *record, bool is_key,
+                                                   struct sti_schema_id *out, struct sti_err *err)
 {
     const char *field = is_key ? "key" : "value";
     size_t len = 0;

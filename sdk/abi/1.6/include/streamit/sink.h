@@ -23,6 +23,8 @@
 
 #include "streamit/gateway.h"
 
+#include "streamit/nodiscard.h"
+
 #ifdef __cplusplus
 extern "C" {
 #endif
@@ -116,19 +118,19 @@ struct sti_sink_conf {
 /* Call it in `create`. It refuses the usual mistakes in `topics`, such as a list with commas.
  * @param callbacks  borrowed until sti_sink_fini
  * @return STI_OK; STI_E_CONFIG, and sti_sink_fini is then not needed */
-int sti_sink_init(struct sti_sink *sink, const struct sti_host *host,
-                  const struct sti_sink_conf *conf, const struct sti_sink_callbacks *callbacks,
-                  struct sti_err *err);
+STI_NODISCARD int sti_sink_init(struct sti_sink *sink, const struct sti_host *host,
+                                const struct sti_sink_conf *conf,
+                                const struct sti_sink_callbacks *callbacks, struct sti_err *err);
 /* Call it in `destroy`. */
 void sti_sink_fini(struct sti_sink *sink);
 
 /* The slot `start` of struct sti_lifecycle: open the client, call `start`, and join the group.
  * @return STI_OK; STI_E_CONFIG (`topics` is not valid), or the error of the gateway or of `start` */
-int sti_sink_start(void *self, struct sti_err *err);
+STI_NODISCARD int sti_sink_start(void *self, struct sti_err *err);
 /* The slot `drain`: wait a little for the target, store the commits, and leave. @return STI_OK */
-int sti_sink_drain(void *self, uint32_t deadline_ms, struct sti_err *err);
+STI_NODISCARD int sti_sink_drain(void *self, uint32_t deadline_ms, struct sti_err *err);
 /* The slot `stop`: revoke all partitions, and call `close`. @return STI_OK, STI_E_TIMED_OUT */
-int sti_sink_stop(void *self, uint32_t deadline_ms, struct sti_err *err);
+STI_NODISCARD int sti_sink_stop(void *self, uint32_t deadline_ms, struct sti_err *err);
 
 /* ---- steps ---------------------------------------------------------------------------------- */
 
