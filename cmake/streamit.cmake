@@ -53,6 +53,8 @@ target_compile_definitions(streamit_flags INTERFACE _GNU_SOURCE _FILE_OFFSET_BIT
 target_compile_options(streamit_flags INTERFACE -Wall -Wextra -Wshadow -Wconversion -Wstrict-prototypes
   -Wmissing-prototypes -Wpointer-arith -Wwrite-strings -Wformat=2 -Wundef -Wvla
   -fno-strict-aliasing -fno-omit-frame-pointer)
+# Our integer constants are enumerators, also those that a double is compared with.
+target_compile_options(streamit_flags INTERFACE $<$<C_COMPILER_ID:Clang>:-Wno-enum-float-conversion>)
 
 set(STREAMIT_SANITIZED OFF)
 foreach(pair "ASAN;address" "UBSAN;undefined" "TSAN;thread")
