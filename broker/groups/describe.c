@@ -552,7 +552,8 @@ static void list_add(struct listing *list, const struct consumer_group *group)
 {
     bool was_never_used =
         group->epoch == 0 && group->topic_count == 0 && group->kind == GROUP_SERVER_DRIVEN;
-    if (list->status != STI_OK || was_never_used || group_is_expired(group)) {
+    bool wants_expired = (list->call->flags & STI_GROUP_EXPIRED) != 0;
+    if (list->status != STI_OK || was_never_used || group_is_expired(group) != wants_expired) {
         return;
     }
 

@@ -61,14 +61,15 @@ struct loss_topic {
 
     /* Of an alteration. */
     int64_t keep_ms;
-    bool changes_basis; /* ages begin to count from timestamps alone */
-    bool compacts;      /* compaction begins */
-    bool shortens_lag;  /* it takes younger records than before */
+    bool changes_basis;    /* ages begin to count from timestamps alone */
+    bool compacts;         /* compaction begins */
+    bool shortens_lag;     /* it takes younger records than before */
+    bool drops_tombstones; /* they go for the first time, or sooner than before */
     bool moves_keys;
 
     /* The sums over the partitions. */
     int64_t records, by_position, by_size, by_tier;
-    int64_t keyless, older_values, keys, unread;
+    int64_t keyless, older_values, keys, tombstones, unread;
     bool has_transactions;
     int32_t uncounted; /* partitions whose leader has not answered */
 };

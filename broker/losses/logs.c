@@ -8,6 +8,7 @@
 
 #include "broker/compaction/offset_map.h"
 #include "broker/losses/internal.h"
+#include "broker/partition/age/age.h"
 #include "broker/requests/fetch.h"
 #include "broker/requests/requests.h"
 #include "lib/base/cursor.h"
@@ -110,6 +111,7 @@ static bool batch_count(struct count *count, Streamit__Internal__LogLoss *log, c
         } else {
             log->older_values++;
         }
+        log->tombstones += record.key != NULL && record.value == NULL;
         log->unread = log->end - record.offset - 1;
     }
     return rc == STI_E_END;
@@ -235,7 +237,11 @@ static void on_searched(struct sti_list_offsets *call)
     for (uint32_t i = 0; i < call->row_count; i++) {
         Streamit__Internal__LogLoss *log = count->searched[i];
         const struct sti_list_offsets_row *row = call->rows[i];
-        if (row->status == STI_OK && row->offset >= 0) {
+
+        /* Such a record ages from its arrival, so retention does not stop at it. */
+        bool is_future = rule_of(count, log)->ages_from_arrival &&
+                         broker_clock_is_future(count->broker, row->found_ms);
+        if (row->status == STI_OK && row->offset >= 0 && !is_future) {
             log->position_cut = MAX(MIN(row->offset, log->position_cut), log->start);
         }
     }

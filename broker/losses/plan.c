@@ -1,8 +1,8 @@
 /* plan.c -- the rules: what a change takes from each topic. It also adds up what the leaders count.
  *
  * An alteration loses something if a retention is shorter, begins to apply, or counts from
- * timestamps alone; if compaction begins or takes younger records; if tiering ends; or if a
- * compacted topic gets partitions.
+ * timestamps alone; if compaction begins or takes younger records or tombstones; if tiering ends;
+ * or if a compacted topic gets partitions.
  */
 #include <string.h>
 
@@ -46,6 +46,7 @@ static void on_altered(void *arg, const struct catalog_topic *catalog,
                           before->retention_basis != TOPIC_AGE_FROM_TIMESTAMP;
     if (topic.changes_basis || topic.keep_ms < limit_of(before, before->retention_ms)) {
         rule->since_ms = MAX(sti_now_ms(plan->broker->host) + SOON_MS - topic.keep_ms, 0);
+        rule->ages_from_arrival = after->retention_basis != TOPIC_AGE_FROM_TIMESTAMP;
     }
     if (limit_of(after, after->retention_bytes) < limit_of(before, before->retention_bytes)) {
         rule->keep_bytes = after->retention_bytes;
@@ -56,9 +57,11 @@ static void on_altered(void *arg, const struct catalog_topic *catalog,
         topic.compacts = !topic_config_compacts(before);
         topic.shortens_lag =
             !topic.compacts && after->min_compaction_lag_ms < before->min_compaction_lag_ms;
+        topic.drops_tombstones =
+            topic.compacts || after->delete_retention_ms < before->delete_retention_ms;
         topic.moves_keys = plan->call->partitions > catalog->partition_count;
     }
-    rule->reads_keys = topic.compacts || topic.shortens_lag || topic.moves_keys;
+    rule->reads_keys = topic.drops_tombstones || topic.shortens_lag || topic.moves_keys;
 
     if (rule->since_ms >= 0 || rule->keep_bytes >= 0 || rule->untiers || rule->reads_keys) {
         topic_add(plan, &topic);
@@ -141,7 +144,7 @@ static bool log_is_valid(const Streamit__Internal__LogLoss *log)
     int64_t highest = MAX(MAX(log->position_cut, log->size_cut), log->tier_cut);
 
     return log->start >= 0 && log->start <= lowest && highest <= log->end && log->keyless >= 0 &&
-           log->older_values >= 0 && log->keys >= 0 && log->unread >= 0;
+           log->older_values >= 0 && log->keys >= 0 && log->tombstones >= 0 && log->unread >= 0;
 }
 
 /* @return true if the partition loses records */
@@ -162,6 +165,10 @@ static bool log_take(struct loss_topic *topic, const Streamit__Internal__LogLoss
     if (topic->compacts || topic->shortens_lag) {
         rule->scattered[i] = loss_sum(loss_sum(log->keyless, log->older_values), log->unread);
     }
+    if (topic->drops_tombstones) {
+        int64_t unread = topic->compacts || topic->shortens_lag ? 0 : log->unread;
+        rule->scattered[i] = loss_sum(rule->scattered[i], loss_sum(log->tombstones, unread));
+    }
 
     topic->uncounted--;
     topic->records = loss_sum(topic->records, log->end - log->start);
@@ -171,6 +178,7 @@ static bool log_take(struct loss_topic *topic, const Streamit__Internal__LogLoss
     topic->keyless = loss_sum(topic->keyless, log->keyless);
     topic->older_values = loss_sum(topic->older_values, log->older_values);
     topic->keys = loss_sum(topic->keys, log->keys);
+    topic->tombstones = loss_sum(topic->tombstones, log->tombstones);
     topic->unread = loss_sum(topic->unread, log->unread);
     topic->has_transactions |= log->has_transactions != 0;
     return rule->cuts[i] > log->start || rule->scattered[i] > 0;

@@ -189,6 +189,18 @@ static void keys_add(struct report *report, const struct loss_topic *topic)
             amount(text, loss.count, loss.is_exact, "older value"));
     }
 
+    /* When compaction begins, the rows above already count what was not read. */
+    loss = (struct sti_loss){
+        .kind = STI_LOSS_RECORDS,
+        .setting = "delete.retention.ms",
+        .count = loss_sum(topic->tombstones, topic->compacts ? 0 : topic->unread),
+        .is_stated = !topic->compacts && is_spelled_out(report->plan->call, "delete.retention.ms")};
+    if (topic->drops_tombstones && loss.count > 0) {
+        add(report, topic, loss,
+            "compaction deletes %s with a null value after delete.retention.ms",
+            amount(text, loss.count, false, "record"));
+    }
+
     /* Clients choose the partitions, and their hash functions differ. So any key can move. */
     loss = (struct sti_loss){.kind = STI_LOSS_MOVED_KEYS,
                              .count = loss_sum(topic->keys, topic->unread)};

@@ -338,16 +338,20 @@ static uint32_t letters_end_records(struct queue_partition *queue,
                  queue->group->broker->groups->conf->keeps_failed;
     bool has_room = keeps && has_spare_room(queue->active_state);
     int64_t last_kept = -1, last_finished = -1;
-    uint32_t kept = 0, oversized = 0;
-
-    for (uint32_t i = 0; has_room && i < call->oversized_count; i++) {
-        last_kept = call->oversized[i];
-        oversized += queue_records_fail_dead(records, last_kept, last_kept);
-    }
+    uint32_t kept = 0, oversized = 0, next = 0;
 
     for (uint32_t i = 0; i < call->range_count && call->ranges[i].first < call->end; i++) {
         const struct group_queue_range *range = &call->ranges[i];
-        if (keeps && call->dropped > 0 && (has_room || range->fate == GROUP_QUEUE_EXHAUSTED)) {
+        bool fails = keeps && (has_room || range->fate == GROUP_QUEUE_EXHAUSTED);
+
+        for (; next < call->oversized_count && call->oversized[next] <= range->last; next++) {
+            if (fails) {
+                last_kept = call->oversized[next];
+                oversized += queue_records_fail_dead(records, last_kept, last_kept);
+            }
+        }
+
+        if (fails && call->dropped > 0) {
             last_kept = range->last;
             kept += queue_records_fail_dead(records, range->first, last_kept);
         } else {
@@ -359,8 +363,9 @@ static uint32_t letters_end_records(struct queue_partition *queue,
     if (kept + oversized > 0) {
         queue_report_loss(queue, QUEUE_GIVEN_UP, kept + oversized, last_kept);
     }
-    if (call->dropped > kept) {
-        queue_report_loss(queue, QUEUE_DROPPED, call->dropped - kept, last_finished);
+    uint32_t without_copy = call->dropped + call->oversized_count;
+    if (without_copy > kept + oversized) {
+        queue_report_loss(queue, QUEUE_DROPPED, without_copy - kept - oversized, last_finished);
     }
     return kept;
 }

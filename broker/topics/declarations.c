@@ -258,8 +258,7 @@ void broker_declarations_raises(struct broker *broker, const struct catalog_topi
         bool is_own = false;
         (void)catalog_setting(topic, keys[key], &is_own);
 
-        /* A cluster may not have the feature level to store a setting that it does not need. */
-        bool is_inherited = entry.is_given[key] && !is_own && setting->needs == NULL;
+        bool is_inherited = entry.is_given[key] && !is_own;
         if (value == *field_of(&now, key) && !is_inherited) {
             continue;
         }

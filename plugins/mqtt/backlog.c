@@ -4,6 +4,8 @@
  */
 #include "hub.h"
 
+enum { WALK_US = 250000 }; /* all sessions wait for the hub meanwhile */
+
 struct walk {
     struct hub *hub;
     void (*visit)(void *arg, const struct sti_backlog_position *at);
@@ -112,6 +114,10 @@ int mqtt_backlog_visit(struct hub *hub,
             stored->expires_us > now_us) {
             walk.session++;
             session_visit(&walk, stored);
+            if (sti_now_us(hub->host) - now_us > WALK_US) {
+                is_known = false;
+                break;
+            }
         }
     }
     pthread_mutex_unlock(&hub->mu);

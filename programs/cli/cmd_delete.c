@@ -484,6 +484,21 @@ static bool group_is_invalid(const struct deletion *d, const char *word)
     return d->word_count > 1 && (word[0] == '\0' || starts_with_dash);
 }
 
+/* An expired group is in no list, but can be deleted by its name. */
+static void expired_groups_add(struct deletion *d)
+{
+    for (size_t i = 0; i < d->word_count; i++) {
+        const char *name = d->words[i];
+        struct sti_admin_group_description *found = NULL;
+
+        if (!cli_is_pattern(name) && json_object_get(d->existing, name) == NULL &&
+            sti_admin_describe_group(d->cli->client, name, &found, NULL) == STI_OK) {
+            json_object_set_new_nocheck(d->existing, name, json_string(" (expired)"));
+        }
+        sti_admin_group_description_free(found);
+    }
+}
+
 static int groups_list(struct deletion *d, struct sti_err *err)
 {
     struct sti_admin_groups *list;
@@ -500,6 +515,10 @@ static int groups_list(struct deletion *d, struct sti_err *err)
                      group->members == 1 ? "" : "s");
         }
         json_object_set_new_nocheck(d->existing, group->name, json_string(remark));
+    }
+
+    if (list->incomplete == NULL) {
+        expired_groups_add(d);
     }
 
     /* The groups that are known can be deleted, but the command must not look complete. */

@@ -552,9 +552,14 @@ static int reset(struct reset *r, struct sti_err *err)
         rc = reset_check(r, &r->steps[i], err);
     }
 
+    /* Likewise, a no to any question must leave all steps undone. */
+    for (size_t i = 0; rc == STI_OK && !r->dry_run && !r->yes && i < r->step_count; i++) {
+        rc = cli_preview_reset(r->cli, r->group, &r->steps[i], NULL, err);
+    }
+
     json_t *rows = json_array(), *losses = r->dry_run ? json_array() : NULL;
     for (size_t i = 0; rc == STI_OK && i < r->step_count; i++) {
-        if (r->dry_run || !r->yes) {
+        if (r->dry_run) {
             rc = cli_preview_reset(r->cli, r->group, &r->steps[i], losses, err);
         }
         if (rc == STI_OK) {

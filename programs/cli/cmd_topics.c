@@ -306,8 +306,7 @@ static bool lacks_unit(const struct cli_settings *settings, const json_t *losses
 {
     for (size_t i = 0; i < json_array_size(losses); i++) {
         const char *key = json_string_value(json_object_get(json_array_get(losses, i), "setting"));
-        if (strncmp(key, "retention.", strlen("retention.")) == 0 &&
-            bare_number(settings, key) != NULL) {
+        if (strstr(key, "retention.") != NULL && bare_number(settings, key) != NULL) {
             return true;
         }
     }

@@ -74,11 +74,12 @@ static void group_add(struct mirror *m, const char *name, bool may_be_queue, boo
     }
 }
 
-/* After an error, the groups of the brokers that have responded are listed. */
-static int consumer_groups_list(struct mirror *m, struct sti_err *err)
+/* After an error, the groups of the brokers that have responded are listed.
+ * @param expired  list those that StreamIt keeps for a reader that returns, instead of the others */
+static int consumer_groups_list(struct mirror *m, bool expired, struct sti_err *err)
 {
     rd_kafka_event_t *event = NULL;
-    int rc = source_groups_list(m, &event, err);
+    int rc = source_groups_list(m, expired, &event, err);
     if (rc != STI_OK) {
         rd_kafka_event_destroy(event);
         return rc;
@@ -90,8 +91,8 @@ static int consumer_groups_list(struct mirror *m, struct sti_err *err)
     const rd_kafka_ConsumerGroupListing_t **groups =
         rd_kafka_ListConsumerGroups_result_valid(result, &count);
     for (size_t i = 0; i < count; i++) {
-        bool is_empty =
-            rd_kafka_ConsumerGroupListing_state(groups[i]) == RD_KAFKA_CONSUMER_GROUP_STATE_EMPTY;
+        bool is_empty = expired || rd_kafka_ConsumerGroupListing_state(groups[i]) ==
+                                       RD_KAFKA_CONSUMER_GROUP_STATE_EMPTY;
         group_add(m, rd_kafka_ConsumerGroupListing_group_id(groups[i]), false, !is_empty);
     }
 
@@ -132,7 +133,10 @@ static void groups_list(struct mirror *m)
     }
 
     struct sti_err err;
-    int rc = consumer_groups_list(m, &err);
+    int rc = consumer_groups_list(m, /* expired */ false, &err);
+    if (rc == STI_OK) {
+        rc = consumer_groups_list(m, /* expired */ true, &err);
+    }
     if (rc == STI_OK) {
         rc = other_groups_list(m, &err);
     }

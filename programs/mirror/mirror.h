@@ -430,8 +430,10 @@ int source_discovery_timeout_ms(const struct mirror *m);
  * after an error. Call it without state_lock. */
 [[nodiscard]] int source_await(rd_kafka_queue_t *queue, int timeout_ms, const char *what,
                                rd_kafka_event_t **out, struct sti_err *err);
-/* Ask all brokers for their consumer groups. The caller destroys *out, also after an error. */
-[[nodiscard]] int source_groups_list(struct mirror *m, rd_kafka_event_t **out, struct sti_err *err);
+/* Ask all brokers for their consumer groups, or for those in the state Dead.
+ * The caller destroys *out, also after an error. */
+[[nodiscard]] int source_groups_list(struct mirror *m, bool expired, rd_kafka_event_t **out,
+                                     struct sti_err *err);
 /* Call this after a failed or incomplete list. librdkafka asks every broker that a client has ever
  * known, so only a new client stops waiting for one that has left the cluster. */
 void source_lister_close(struct source *source);

@@ -545,7 +545,7 @@ int source_await(rd_kafka_queue_t *queue, int timeout_ms, const char *what, rd_k
                         what, err);
 }
 
-int source_groups_list(struct mirror *m, rd_kafka_event_t **out, struct sti_err *err)
+int source_groups_list(struct mirror *m, bool expired, rd_kafka_event_t **out, struct sti_err *err)
 {
     struct source *source = &m->source;
     const rd_kafka_metadata_t *brokers = NULL;
@@ -571,6 +571,11 @@ int source_groups_list(struct mirror *m, rd_kafka_event_t **out, struct sti_err 
         rd_kafka_AdminOptions_new(source->lister, RD_KAFKA_ADMIN_OP_LISTCONSUMERGROUPS);
     (void)rd_kafka_AdminOptions_set_request_timeout(options, source_timeout_ms(m) / 2, reason,
                                                     sizeof reason);
+    if (expired) {
+        const rd_kafka_consumer_group_state_t dead = RD_KAFKA_CONSUMER_GROUP_STATE_DEAD;
+        rd_kafka_error_destroy(
+            rd_kafka_AdminOptions_set_match_consumer_group_states(options, &dead, 1));
+    }
 
     rd_kafka_queue_t *queue = rd_kafka_queue_new(source->lister);
     rd_kafka_ListConsumerGroups(source->lister, options, queue);

@@ -9,6 +9,7 @@ import subprocess
 import time
 
 import harness
+import kafka_queue
 from queue_states import fail_all
 
 DAY_MS = 86400000
@@ -135,6 +136,32 @@ class Alter(harness.TestCase):
         )
         self.assertNotIn("unit", shown)
         self.do("topic alter t -c cleanup.policy=compact -y")
+
+    def test_null_values_go_with_compaction(self):
+        self.do("topic create t")
+        self.do("produce t --format json", data=b'{"key": "a", "value": null}\n{"key": "b", "value": "1"}\n')
+        self.refused("t", "-c cleanup.policy=compact", "up to 1 record with a null value")
+        self.do("topic alter t -c cleanup.policy=compact -y")
+        self.refused("t", "-c delete.retention.ms=30", "up to 1 record with a null value", "needs only a unit")
+        self.silent("t -c delete.retention.ms=30d")
+        self.do("topic alter t -c delete.retention.ms=2d")
+
+    def test_a_timestamp_in_the_future_hides_no_loss(self):
+        self.fill("t", "-c message.timestamp.after.max.ms=400d", days=(-300, 0, 0))
+        self.refused("t", "-c retention.ms=30", "up to 3 of 3")
+
+    def test_a_reset_that_is_declined_changes_no_topic(self):
+        self.do("group alter q -c share.delivery.count.limit=1")
+        for topic in "a", "b":
+            self.do(f"topic create {topic}")
+            self.do(f"produce {topic}", data=b"job\n")
+            with kafka_queue.Worker(self.server.kafka, "q", [topic]) as worker:
+                worker.acknowledge(worker.take(1), kafka_queue.RELEASE)
+
+        line, both = "group reset q --to beginning", [("FAILED_JOBS", "q", 1)] * 2
+        harness.until("both jobs have failed", lambda: self.losses(line) == both)
+        self.assertEqual(self.answer(line, b"y\n", b"n\n")[0], 1)
+        self.assertEqual(self.losses(line), both)
 
     def test_new_partitions_move_the_keys_of_a_compacted_topic(self):
         self.fill("log", key="k")

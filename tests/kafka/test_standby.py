@@ -136,6 +136,19 @@ class Groups(StandbyCase):
         self.assertEqual({group: committed(self.new, group, "t")[0] for group in offsets}, {**offsets, "g1": -1})
 
 
+class ExpiredGroups(StandbyCase):
+    def test_a_mirror_that_starts_later_copies_them(self):
+        self.start("broker.offsets_retention_ms=1s")
+        create(self.old, "t")
+        produce(self.old, "t", [b"a", b"b", b"c"])
+        commit(self.old, "g", "t", 1)
+        harness.until("g has expired", lambda: not self.cli(self.source, "group", "list", "--json").json["groups"])
+        self.assertIn("would delete group g (expired)", self.cli(self.source, "group", "delete", "g", "--dry-run").out)
+
+        self.mirror("--finish", "--idle-ms", 1).end()
+        self.assertEqual(committed(self.new, "g", "t")[0], 1)
+
+
 class Forwarders(StandbyCase):
     """Both clusters post the topics `t` and `t-*` to one receiver."""
 

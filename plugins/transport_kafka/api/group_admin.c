@@ -382,7 +382,7 @@ static void list_respond(struct kafka_request *request)
             return;
         }
 
-        out->group_state = state_name(group, false);
+        out->group_state = call->flags & STI_GROUP_EXPIRED ? "Dead" : state_name(group, false);
         out->group_type = group_type(group);
     }
 
@@ -390,9 +390,21 @@ static void list_respond(struct kafka_request *request)
     kafka_continue(request, 0, list_filter);
 }
 
+/* Expired groups are dead, and are listed only for a client that asks for that state alone. */
 void kafka_handle_list_groups(struct kafka_request *request)
 {
-    kafka_group_call_for(request, STI_GROUP_LIST, 0, NULL, list_respond);
+    const struct kafka_list_groups_request *body = request->body;
+    struct kafka_group_call *state =
+        kafka_group_call_new(request, STI_GROUP_LIST, NULL, list_respond);
+    if (state == NULL) {
+        kafka_disconnect(request, "out of memory");
+        return;
+    }
+
+    if (body->states_filter_count == 1 && strcasecmp(body->states_filter[0], "Dead") == 0) {
+        state->call.flags |= STI_GROUP_EXPIRED;
+    }
+    kafka_group_call_run(request);
 }
 
 /* ---- DeleteGroups ---------------------------------------------------------------------------- */

@@ -277,6 +277,8 @@ struct sti_group_info {
  * leader_hint skips them. With STI_OK, err.msg has the reason, or is empty for a complete list.
  * Without the flag, a list gets UNAVAILABLE if some groups have no coordinator. */
 #define STI_GROUP_ALLOW_PARTIAL 0x40u
+/* For LIST, since 0.28: list the groups whose offsets are expired but kept, instead of the others. */
+#define STI_GROUP_EXPIRED 0x80u
 
 /* All other operations on groups. Caller's memory until `done`. */
 struct sti_group_call {
