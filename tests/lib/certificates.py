@@ -71,6 +71,9 @@ class Authority:
         """A certificate that the script would not make. The certificate of `issuer` is appended to it."""
         pair, signer = self._pair(file), issuer or self._pair("ca")
         curve = ["-pkeyopt", "ec_paramgen_curve:P-256"] if key == "ec" else []
+        role = ["basicConstraints=CA:FALSE"]
+        if is_ca:
+            role = ["basicConstraints=critical,CA:TRUE", "keyUsage=keyCertSign,cRLSign"]
         subprocess.run(
             [
                 "openssl",
@@ -93,11 +96,7 @@ class Authority:
                 pair.certificate,
                 "-keyout",
                 pair.key,
-                *(
-                    word
-                    for text in (f"basicConstraints=CA:{str(is_ca).upper()}", *extensions)
-                    for word in ("-addext", text)
-                ),
+                *(word for text in (*role, *extensions) for word in ("-addext", text)),
             ],
             capture_output=True,
             check=True,
