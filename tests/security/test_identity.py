@@ -4,9 +4,9 @@
 import json
 import os
 import subprocess
-import types
 
 import kafka
+from kafka.net.sasl.oauth import AbstractTokenProvider
 
 import cluster
 import harness
@@ -92,12 +92,16 @@ class Node(IdentityCase):
         for token, expected in ("the-token", ACCEPTED), ("another", REFUSED):
             self.assertEqual((self.logins(node, "any", token), self.results(node, token)), (expected, expected))
 
+        class Provider(AbstractTokenProvider):
+            def token(self):
+                return "the-token"
+
         consumer = kafka.KafkaConsumer(
             bootstrap_servers=node.kafka,
             api_version=(2, 4),
             security_protocol="SASL_PLAINTEXT",
             sasl_mechanism="OAUTHBEARER",
-            sasl_oauth_token_provider=types.SimpleNamespace(token=lambda: "the-token"),
+            sasl_oauth_token_provider=Provider(),
         )
         self.addCleanup(consumer.close)
         self.cli(node, "topic", "create", "t")
