@@ -3,7 +3,6 @@
 
 import os
 import random
-import signal
 import threading
 import time
 
