@@ -73,8 +73,8 @@ static void read_config(apr_pool_t *pool, const char *path, const char *const *s
             (void)kernel_config_instance_file(config, pool, name, &file, &where, &err);
         }
 
-        rc = kernel_config_section(config, pool, "plugins.x", "metrics_prom", options,
-                                   sizeof(struct conf), &conf, &err);
+        rc = kernel_config_section(config, pool, "plugins.x", options, sizeof(struct conf), &conf,
+                                   &err);
         if (rc == STI_OK) {
             const struct conf *filled = conf;
             FUZZ_EXPECT(filled->port >= 0 && filled->port <= 65535 && filled->bytes >= 0);
