@@ -304,7 +304,7 @@ static struct reader *readers_collect(const struct loss_plan *plan, const struct
 static bool states_backlog(const struct sti_preview *call, const struct loss_topic *topic,
                            const Streamit__Internal__ReaderLoss *reader)
 {
-    return call->change == STI_CHANGE_RESET_OFFSETS || states_all(call, topic) ||
+    return states_all(call, topic) ||
            reader->kind == STREAMIT__INTERNAL__READER_LOSS__KIND__CONSUMERS;
 }
 

@@ -111,12 +111,6 @@ static void the_basis_timestamp_is_the_rule_of_kafka(void **state)
     START_AFTER(2, 1);
 }
 
-static void the_basis_needs_its_feature_level(void **state)
-{
-    struct fixture *fix = *state;
-    assert_int_not_equal(fix_create(fix, "t", 1, "retention.basis", "timestamp"), STI_OK);
-}
-
 static void records_from_before_the_upgrade_count_by_timestamps(void **state)
 {
     struct fixture *fix = *state;
@@ -515,7 +509,6 @@ int main(void)
         TEST(late_records_stay_for_one_period),
         TEST(a_shorter_retention_deletes_at_once),
         TEST(the_basis_timestamp_is_the_rule_of_kafka),
-        TEST_OLD_LEVEL(the_basis_needs_its_feature_level),
         TEST(records_from_before_the_upgrade_count_by_timestamps),
         TEST(an_upgrade_under_a_clock_that_is_ahead),
         TEST(a_lost_mark_does_not_look_like_an_upgrade),

@@ -273,6 +273,20 @@ void broker_declarations_raises(struct broker *broker, const struct catalog_topi
     }
 }
 
+/* True if a change takes records within a declared retention.ms by a cause that the declaration does
+ * not name: compaction, or a size. A cause that a topic has already stays, because a start that
+ * lifted a limit on its size could fill the disk. */
+static bool adds_a_cause(const struct entry *entry, const struct topic_config *before,
+                         const struct topic_config *after)
+{
+    bool compacts = topic_config_compacts(after) && !topic_config_compacts(before);
+    bool shrinks = topic_config_deletes(after) &&
+                   (uint64_t)after->retention_bytes < (uint64_t)before->retention_bytes;
+
+    return entry->is_given[AGE] &&
+           ((compacts && !entry->is_given[POLICY]) || (shrinks && !entry->is_given[SIZE]));
+}
+
 int broker_declarations_check_change(struct broker *broker, const char *name,
                                      struct topic_config before, struct topic_config after,
                                      struct sti_err *err)
@@ -282,13 +296,13 @@ int broker_declarations_check_change(struct broker *broker, const char *name,
         return STI_OK;
     }
 
-    const struct broker_declared *declaration = broker_declarations_protect(broker, name, &after);
-    if (declaration == NULL) {
+    const struct entry entry = entry_get(broker, name);
+    if (!adds_a_cause(&entry, &before, &after) && values_raise(&entry, &after) == KEYS) {
         return STI_OK;
     }
 
     return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                        "this would delete records that the topic's declaration keeps: first change "
                        "that on all nodes, and run `streamit reload` (%.110s)",
-                       declaration->where);
+                       entry.declaration->where);
 }

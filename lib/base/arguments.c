@@ -2,19 +2,25 @@
 #include "lib/base/arguments.h"
 
 #include <fnmatch.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "lib/base/xalloc.h"
 
-/* Return the value of the option `name` in argument `i`, or NULL. `copy` has the original texts. */
-static char *value_of(const char *name, char **argv, char *const *copy, int i)
+/* Return the value in argument `i` of an option whose name matches `pattern`, or NULL. `copy` has
+ * the original texts. */
+static char *value_of(const char *pattern, char **argv, char *const *copy, int i)
 {
-    size_t len = strlen(name);
-
-    if (strcmp(copy[i - 1], name) == 0) {
+    if (fnmatch(pattern, copy[i - 1], FNM_EXTMATCH) == 0) {
         return argv[i];
     }
-    return strncmp(copy[i], name, len) == 0 && copy[i][len] == '=' ? argv[i] + len + 1 : NULL;
+
+    size_t len = strcspn(copy[i], "=");
+    char *name = xstrdup(copy[i]);
+    name[len] = '\0';
+    bool matches = copy[i][len] == '=' && fnmatch(pattern, name, FNM_EXTMATCH) == 0;
+    free(name);
+    return matches ? argv[i] + len + 1 : NULL;
 }
 
 static void hide_after(char *text, char separator)
@@ -51,8 +57,10 @@ char **arguments_take(int argc, char **argv)
     }
 
     for (int i = 1; i < argc; i++) {
-        char *user = value_of("--user", argv, copy, i);
-        char *setting = value_of("--set", argv, copy, i);
+        /* getopt_long accepts abbreviations, and a value that is joined to its letter. */
+        bool is_joined = strncmp(copy[i], "-u", 2) == 0;
+        char *user = is_joined ? argv[i] : value_of("@(-u|--u|--us|--use|--user)", argv, copy, i);
+        char *setting = value_of("--@(s|se|set)", argv, copy, i);
 
         if (user != NULL) {
             hide_after(user, ':');

@@ -213,6 +213,9 @@ class Alter(harness.TestCase):
         self.assertEqual(status, 1)
         self.assertIn("the forwarder streamit.forwarder.hook loses up to 5 records that it has not sent", shown)
         self.assertEqual(self.answer("group delete plain")[0], 0)
+        for group in "q", "streamit.forwarder.hook":
+            status, shown = self.answer(f"group reset {group} --to end", b"n\n")
+            self.assertEqual((status, "skips up to" in shown), (1, True))
 
         # A record that arrives after the question stays.
         line = "topic delete-records t --before end"

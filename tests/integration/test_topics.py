@@ -84,7 +84,8 @@ class Declared(TopicCase):
         node.wait_log("topic_declared", topic="b")
 
         shorten = ("topic", "alter", "a", "--config", "retention.ms=1h")
-        self.assertIn("declaration keeps", self.cli(node, *shorten, status=1).err)
+        for setting in "retention.ms=1h", "retention.bytes=1G", "cleanup.policy=compact,delete":
+            self.assertIn("declaration keeps", self.cli(node, "topic", "alter", "a", "-y", "-c", setting, status=1).err)
         self.cli(node, "topic", "delete", "b")
         declare("1h", ', { name = "b"; }')
         self.cli(node, "reload")
