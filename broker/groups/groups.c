@@ -258,7 +258,8 @@ static void metrics_start(struct broker *broker)
     groups->skipped =
         broker_metric(broker, STI_METRIC_COUNTER, "streamit_group_records_skipped_total", NULL,
                       "Records deleted before a group had read them. The tombstones that a group "
-                      "has missed in a partition count as one");
+                      "has missed in a partition count as one, and a compacted backlog as its "
+                      "upper bound");
     groups->rebalance_us = host->histogram(
         host->ctx, "streamit_group_rebalance_seconds", NULL,
         "Duration of a rebalance, until every partition of the group had its member");

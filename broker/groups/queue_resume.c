@@ -2,8 +2,8 @@
  *
  * After a restart or an election, only the coordinator has the state of a queue. So it reminds the
  * leader of each partition whose stored state has unwritten dead letters. A leader that has loaded
- * the state ignores that. Reminders are repeated, so their failures need no handling.
- * lag/losses.c sends them too, so that the leader reports deleted records.
+ * the state need not load it. Reminders are repeated, so their failures need no handling.
+ * lag/losses.c sends them too, so that the leader reports deleted records and stores deliveries.
  *
  * The peer method "queue_resume" takes a QueueStoreRequest without a state. Its response is empty.
  */

@@ -277,6 +277,11 @@ void queue_resume(struct sti_queue_session *session, struct broker_partition *pa
         return;
     }
     queue->active_state->reloads = queue->phase != QUEUE_READY;
+
+    /* A delivery alone is not stored, and the coordinator must not count its records as lost. */
+    if (queue->phase == QUEUE_READY && queue->active_state->records.in_state[QUEUE_LOCKED] > 0) {
+        queue_changed(queue);
+    }
 }
 
 void queue_detach(struct queue_session_part *session_part)

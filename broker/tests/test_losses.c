@@ -26,7 +26,8 @@ static struct {
 } engine;
 static struct seen {
     unsigned missed, skipped, evicted;
-    uint64_t jobs; /* the sum of queue_records_deleted */
+    uint64_t jobs;     /* the sum of queue_records_deleted */
+    int64_t compacted; /* the sum of group_backlog_compacted */
     char conditions[GROUP_LOSS_KINDS][512];
 } seen;
 
@@ -41,6 +42,8 @@ static void on_log(void *ctx, int level, const char *event, const char *msg,
     seen.evicted += strcmp(event, "group_offsets_evicted") == 0;
     if (strcmp(event, "queue_records_deleted") == 0) {
         seen.jobs += fields[1]->value.u;
+    } else if (strcmp(event, "group_backlog_compacted") == 0) {
+        seen.compacted += fields[3]->value.i;
     }
 }
 
@@ -356,6 +359,27 @@ static void an_expired_group_is_told_of_a_tombstone_when_it_returns(void **state
     COMMIT("g", 4);
     run_s(1);
     assert_int_equal(seen.missed, 1);
+    assert_shown(GROUP_LOST_TOMBSTONES, "group g, topic t");
+}
+
+static void an_expired_group_is_told_of_a_tombstone_when_a_member_joins(void **state)
+{
+    (void)state;
+    struct reader r;
+
+    compact();
+    put("ab");
+    COMMIT("g", 2);
+    run_s(RETENTION_S + ROUND_S);
+    put("Ab");
+    run_s(2 * ROUND_S);
+    assert_int_equal(seen.missed, 0);
+
+    reader_init(&r, "g", "t");
+    reader_await(fix, &r, 1);
+    run_s(ROUND_S);
+    assert_int_equal(seen.missed, 1);
+    assert_shown(GROUP_LOST_TOMBSTONES, "group g, topic t");
 }
 
 /* ---- jobs and backlogs ----------------------------------------------------------------------- */
@@ -432,24 +456,128 @@ static void compacted_failed_jobs_are_reported_without_a_worker(void **state)
     assert_int_equal(group_queue_count(group_g(fix)->topics[0]->partitions, 0).failed, 2);
 }
 
+static void compacted_waiting_jobs_are_reported_without_a_worker(void **state)
+{
+    (void)state;
+
+    put("ab");
+    reject_first(2);
+    put("aaab");
+    compact();
+    run_s(3 * ROUND_S);
+    assert_int_equal(seen.jobs, 2);
+    assert_int_equal(seen.compacted, 4);
+
+    put("a");
+    run_s(ROUND_S);
+    assert_int_equal(seen.compacted, 5);
+    assert_shown(GROUP_LOST_JOBS, "group g, topic t: compaction has removed up to 1 ");
+}
+
+static void compacted_jobs_that_a_worker_has_are_no_loss(void **state)
+{
+    (void)state;
+    struct reader member;
+    struct worker w;
+
+    compact();
+    queue_create(fix);
+    run_s(ROUND_S);
+    reader_init(&member, "g", "t");
+    member.call.heartbeat = &(struct sti_group_heartbeat){
+        .struct_size = sizeof(struct sti_group_heartbeat), .flags = STI_HEARTBEAT_QUEUE};
+    (void)snprintf(member.id, sizeof member.id, "m");
+    assert_int_equal(reader_poll(fix, &member), STI_OK);
+    worker_open(fix, &w, &bob);
+    put("aaa");
+    (void)worker_take(&w, 3);
+    run_s(2 * ROUND_S);
+    ACK(&w, ACCEPT, 0, 2);
+    worker_close(&w);
+    run_s(2 * ROUND_S);
+    assert_int_equal(seen.compacted, 0);
+}
+
+#define FORWARDER STI_PLUGIN_GROUP_PREFIX "forwarder.f"
+
+static void forwarder_commit(struct reader *r, int64_t offset)
+{
+    struct offsets o;
+
+    offsets_init(&o, STI_GROUP_COMMIT, FORWARDER, r);
+    offsets_add(&o, "t", 0, offset);
+    assert_int_equal(offsets_run(fix, &o), STI_OK);
+    assert_int_equal(o.rows[0].status, STI_OK);
+}
+
+static void forwarder_join(struct reader *r)
+{
+    forwarder_commit(NULL, 0);
+    reader_init(r, FORWARDER, "t");
+    r->call.session_timeout_ms = 60000;
+    reader_await(fix, r, 1);
+}
+
+static void a_compacted_backlog_is_reported_for_a_forwarder_only(void **state)
+{
+    (void)state;
+    struct reader r;
+
+    fix->conf.groups.retention_ms = DAY_US / 1000;
+    forwarder_join(&r);
+    COMMIT("consumers", 1);
+    put("aaab");
+    compact();
+    run_s(3 * ROUND_S);
+    assert_int_equal(seen.compacted, 4);
+    assert_shown(GROUP_LOST_BACKLOG, FORWARDER ", topic t: compaction has removed up to 4 ");
+
+    /* It recovers before the next round. */
+    put("a");
+    run_s(2);
+    assert_int_equal(seen.compacted, 4);
+    forwarder_commit(&r, 5);
+    run_s(2 * ROUND_S);
+    assert_int_equal(seen.compacted, 5);
+}
+
+static void a_forwarder_that_starts_later_and_keeps_up_loses_nothing(void **state)
+{
+    (void)state;
+    struct reader r;
+
+    compact();
+    put("aa");
+    run_s(1);
+    forwarder_join(&r);
+    run_s(2 * ROUND_S);
+    forwarder_commit(&r, 2);
+    run_s(ROUND_S);
+
+    /* Each commit comes after the compaction of its records. */
+    for (int64_t end = 4; end <= 24; end += 2) {
+        put("aa");
+        run_s(2);
+        forwarder_commit(&r, end);
+    }
+    run_s(ROUND_S);
+    assert_int_equal(seen.compacted, 0);
+}
+
 static void the_deletion_of_a_topic_reports_jobs_and_the_backlog_of_a_plugin(void **state)
 {
     (void)state;
-    static const char plugin[] = STI_PLUGIN_GROUP_PREFIX "forwarder.f";
-    struct offsets o;
 
     put("abcde");
     reject_first(2);
-    offsets_init(&o, STI_GROUP_COMMIT, plugin, NULL);
-    offsets_add(&o, "t", 0, 1);
-    assert_int_equal(offsets_run(fix, &o), STI_OK);
+    forwarder_commit(NULL, 1);
     COMMIT("consumers", 1);
     run_s(ROUND_S);
 
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
     assert_jobs_lost(5);
     assert_int_equal(seen.skipped, 1);
-    assert_shown(GROUP_LOST_BACKLOG, plugin);
+    assert_shown(GROUP_LOST_BACKLOG, FORWARDER);
 
     /* A condition ends after a day. */
     struct group_losses *losses = &((struct broker *)fix->self)->groups->losses;
@@ -457,7 +585,7 @@ static void the_deletion_of_a_topic_reports_jobs_and_the_backlog_of_a_plugin(voi
     broker_periodic_task_schedule(&losses->clearing, 0);
     run_s(1);
     assert_string_equal(seen.conditions[GROUP_LOST_JOBS], "");
-    assert_shown(GROUP_LOST_BACKLOG, plugin);
+    assert_shown(GROUP_LOST_BACKLOG, FORWARDER);
 }
 
 /* ---- all together ---------------------------------------------------------------------------- */
@@ -539,9 +667,14 @@ int main(void)
         NODE_TEST(a_clock_that_stays_wrong_deletes_no_offset),
         NODE_TEST(a_tombstone_that_a_group_has_not_read_is_reported),
         NODE_TEST(an_expired_group_is_told_of_a_tombstone_when_it_returns),
+        NODE_TEST(an_expired_group_is_told_of_a_tombstone_when_a_member_joins),
         NODE_TEST(deleted_failed_jobs_are_reported_once_without_a_worker),
         NODE_TEST(a_deleted_backlog_is_reported_without_a_worker),
         NODE_TEST(compacted_failed_jobs_are_reported_without_a_worker),
+        NODE_TEST(compacted_waiting_jobs_are_reported_without_a_worker),
+        NODE_TEST(compacted_jobs_that_a_worker_has_are_no_loss),
+        NODE_TEST(a_compacted_backlog_is_reported_for_a_forwarder_only),
+        NODE_TEST(a_forwarder_that_starts_later_and_keeps_up_loses_nothing),
         NODE_TEST(the_deletion_of_a_topic_reports_jobs_and_the_backlog_of_a_plugin),
         NODE_TEST(abandoned_groups_lock_nobody_out_and_hide_no_loss),
     };

@@ -422,6 +422,16 @@ class Outages(ReceiverCase):
         self.wait_condition("forwarder_records_lost", "deletion of a topic has deleted 3 records")
         self.assertEqual(self.host.metric("streamit_forwarder_lost_records_total"), 3)
 
+    def test_a_backlog_that_compaction_takes_is_reported(self):
+        self.receiver.script = lambda request: 503
+        self.begin()
+        self.store(*(pb.Record(key=b"%d" % (n % 10), value=b"1") for n in range(100)))
+        self.host.wait_metric("streamit_forwarder_waiting_records", 100)
+        settings = "-c cleanup.policy=compact -c segment.ms=1s -c max.compaction.lag.ms=1s"
+        self.cli(self.host, "topic", "alter", "orders", *settings.split(), "-y")
+        self.host.wait_metric("streamit_group_records_skipped_total", 100)
+        self.assertIn("up to 100 undelivered records", self.cli(self.host, "doctor", status=None).out)
+
     def test_the_alarm_ends_when_all_waiting_records_are_deleted(self):
         self.receiver.script = lambda request: 503
         self.begin(partitions=8)

@@ -10,6 +10,11 @@
  *
  * The leader of a queue reports failed records, because it removes them from the stored state. So
  * each is counted once.
+ *
+ * Compaction also takes the backlog of a queue or a plugin. Other groups read the state of a topic,
+ * and lose nothing with an older value. The count is an upper bound: a compaction removes about as
+ * many records as it adds to the compacted part, at most. Commits follow deliveries with a delay, so
+ * a reader that runs must be late: it has not reached the end that the log had a round ago.
  */
 #include <stdio.h>
 #include <stdlib.h>
@@ -18,6 +23,7 @@
 #include "broker/groups/expiry.h"
 #include "broker/groups/queue_groups.h"
 #include "broker/groups/state/queue.h"
+#include "lib/base/xalloc.h"
 #include "streamit/minmax.h"
 
 #define SHOWN_US UINT64_C(86400000000)
@@ -222,6 +228,130 @@ static void check_queue(struct broker *broker, const struct consumer_group *grou
     }
 }
 
+/* ---- compacted backlogs --------------------------------------------------------------------- */
+
+struct group_backlogs {
+    int32_t count;
+    bool has_begun; /* the group has started or gone back, so earlier compactions are no loss */
+    struct backlog {
+        int64_t checked_end; /* the compaction up to this offset is reported, or was no loss */
+        int64_t due_end;     /* the position that the reader must have at the next round */
+        bool is_late;
+    } of[];
+};
+
+/* True if each record is promised to the group. */
+static bool has_backlog(const struct consumer_group *group)
+{
+    return group->kind == GROUP_QUEUE || group_is_of_plugin(group->name);
+}
+
+/* The first offset of a partition that the group has not got. */
+static int64_t position_of(const struct consumer_group *group, const struct group_partition *p)
+{
+    return MAX(group->kind == GROUP_QUEUE ? group_queue_count(p, INT64_MAX).end : p->offset, 0);
+}
+
+/* The delete.retention.ms of a topic, or -1 if it is not compacted. */
+static int64_t tombstone_life_ms(struct broker *broker, const struct group_topic *topic)
+{
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const struct catalog_topic *catalog = catalog_find_id(image, topic->id);
+    int64_t life_ms = -1;
+
+    if (catalog != NULL) {
+        struct topic_config values;
+        topic_config_of(broker->defaults, catalog, &values);
+        life_ms = topic_config_compacts(&values) ? values.delete_retention_ms : -1;
+    }
+
+    catalog_unref(image);
+    return life_ms;
+}
+
+static struct group_backlogs *backlogs_of(struct group_topic *topic)
+{
+    struct group_backlogs *old = topic->backlogs;
+    if (old == NULL || old->count < topic->count) {
+        topic->backlogs = xcalloc(1, sizeof *old + (size_t)topic->count * sizeof *old->of);
+        if (old != NULL) {
+            memcpy(topic->backlogs, old, sizeof *old + (size_t)old->count * sizeof *old->of);
+        }
+        topic->backlogs->count = topic->count;
+        free(old);
+    }
+    return topic->backlogs;
+}
+
+/* Report the new compactions of a partition, below whose end `waiting` records were not delivered. */
+static void report_compacted(struct broker *broker, const struct consumer_group *group,
+                             struct group_topic *topic, const struct group_log_offset *entry,
+                             int64_t waiting)
+{
+    struct backlog *backlog = &backlogs_of(topic)->of[entry->partition];
+    int64_t records = MIN(waiting, entry->compacted_end - backlog->checked_end);
+    char what[100];
+
+    backlog->checked_end = entry->compacted_end;
+    if (records <= 0) {
+        return;
+    }
+
+    sti_metric_add(broker->groups->skipped, (uint64_t)records);
+    sti_log(broker->host, STI_LOG_WARN, "group_backlog_compacted",
+            "compaction may have removed records before they were delivered",
+            STI_F_STR("group", group->name), STI_F_STR("topic", topic->name),
+            STI_F_INT("partition", entry->partition), STI_F_INT("records_max", records));
+
+    (void)snprintf(what, sizeof what, "compaction has removed up to %lld undelivered %s",
+                   (long long)records, records == 1 ? "record" : "records");
+    broker_groups_show_loss(broker,
+                            group->kind == GROUP_QUEUE ? GROUP_LOST_JOBS : GROUP_LOST_BACKLOG, what,
+                            group->name, topic->name);
+}
+
+static void check_backlogs(struct broker *broker, const struct consumer_group *group,
+                           struct group_topic *topic, const struct group_log_offset *entries,
+                           uint32_t count)
+{
+    bool is_first = topic->backlogs == NULL;
+    struct group_backlogs *backlogs = backlogs_of(topic);
+    bool is_queue = group->kind == GROUP_QUEUE;
+    bool runs = is_queue ? group->has_workers : group->member_count > 0;
+    bool compacts = tombstone_life_ms(broker, topic) >= 0, has_all = true;
+
+    for (const struct group_log_offset *entry = entries; entry < entries + count; entry++) {
+        if (entry->status != STI_OK || entry->partition >= topic->count) {
+            has_all = false;
+            continue;
+        }
+
+        const struct group_partition *p = &topic->partitions[entry->partition];
+        struct backlog *backlog = &backlogs->of[entry->partition];
+        int64_t position = MAX(position_of(group, p), entry->start);
+        int64_t waiting = MAX(entry->compacted_end - position, 0);
+
+        backlog->is_late = position < (runs ? backlog->due_end : entry->end);
+        backlog->due_end = entry->end;
+
+        if (is_queue && !runs) { /* released jobs wait too */
+            waiting += group_queue_count(p, entry->start).unfinished -
+                       group_queue_count(p, MAX(entry->start, entry->compacted_end)).unfinished;
+        } else if (is_queue && !compacts) {
+            backlog->due_end = 0;
+        } else if (is_queue && position < entry->end) {
+            remind(broker, group, topic, entry->partition); /* workers may hold these jobs */
+        }
+
+        if (backlogs->has_begun || (is_first && p->offset < 0) || !compacts || waiting == 0) {
+            backlog->checked_end = entry->compacted_end;
+        } else if (backlog->is_late || !runs) {
+            report_compacted(broker, group, topic, entry, waiting);
+        }
+    }
+    backlogs->has_begun &= !has_all;
+}
+
 /* ---- rounds --------------------------------------------------------------------------------- */
 
 /* True if the responses show that the log has none of the positions of a topic. */
@@ -238,12 +368,6 @@ static bool has_lost_all(const struct group_topic *topic, const struct group_log
         lost += offset >= 0 && offset < entry->start;
     }
     return lost > 0 && lost == with_offset;
-}
-
-/* The first offset of a partition that the group has not got. */
-static int64_t position_of(const struct consumer_group *group, const struct group_partition *p)
-{
-    return MAX(group->kind == GROUP_QUEUE ? group_queue_count(p, INT64_MAX).end : p->offset, 0);
 }
 
 /* Note where the backlog ends, because nobody can be asked after the deletion of the topic. */
@@ -269,8 +393,9 @@ void group_losses_check(struct group_shard *shard, struct consumer_group *group,
                         struct group_topic *topic, const struct group_log_offset *entries,
                         uint32_t count)
 {
-    if (group->kind == GROUP_QUEUE || group_is_of_plugin(group->name)) {
+    if (has_backlog(group)) {
         measure(group, topic, entries, count);
+        check_backlogs(shard->broker, group, topic, entries, count);
     }
 
     if (group->kind == GROUP_QUEUE) {
@@ -314,6 +439,23 @@ void group_losses_on_deletion(struct group_shard *shard, const struct consumer_g
 
 /* ---- a group that returns ------------------------------------------------------------------- */
 
+/* A late reader has continued. The entries have the positions that it had before. */
+static void check_late(struct broker *broker, const struct consumer_group *group,
+                       struct group_topic *topic, const struct group_log_offset *entries,
+                       uint32_t count)
+{
+    struct group_backlogs *backlogs = backlogs_of(topic);
+
+    for (const struct group_log_offset *entry = entries; entry < entries + count; entry++) {
+        if (is_known(topic, entry) && backlogs->of[entry->partition].is_late &&
+            !backlogs->has_begun) {
+            int64_t position = MAX(entry->from.offset, entry->start);
+            report_compacted(broker, group, topic, entry, entry->compacted_end - position);
+            backlogs->of[entry->partition].is_late = false;
+        }
+    }
+}
+
 static void return_resolved(struct group_offset_query *query)
 {
     struct group_shard *shard = query->shard;
@@ -322,8 +464,11 @@ static void return_resolved(struct group_offset_query *query)
     if (query->generation == shard->base.generation) {
         const struct consumer_group *group = group_find(&shard->groups, first->group);
         struct group_topic *topic = group == NULL ? NULL : group_find_topic(group, first->topic);
-        if (topic != NULL && group->kind != GROUP_QUEUE &&
-            memcmp(topic->id, first->topic_id, sizeof topic->id) == 0) {
+        bool exists = topic != NULL && memcmp(topic->id, first->topic_id, sizeof topic->id) == 0;
+        if (exists && has_backlog(group)) {
+            check_late(shard->broker, group, topic, first, query->count);
+        }
+        if (exists && group->kind != GROUP_QUEUE) {
             check_consumer(shard->broker, group, topic, first, query->count);
         }
     }
@@ -332,27 +477,21 @@ static void return_resolved(struct group_offset_query *query)
     free(query);
 }
 
-/* True if the offsets may have expired in a pause, or a tombstone may have come and gone. */
-static bool is_long_pause(struct broker *broker, const struct group_topic *topic, int64_t pause_ms)
+/* True if the offsets may have expired in a pause, a tombstone may have come and gone, or
+ * compaction may have taken the backlog of a late reader. */
+static bool is_long_pause(struct broker *broker, const struct consumer_group *group,
+                          struct group_topic *topic, int32_t partition, int64_t pause_ms)
 {
     if (pause_ms < PAUSE_MIN_MS) {
         return false;
     }
-    if (pause_ms >= broker->groups->conf->retention_ms) {
+
+    int64_t life_ms = tombstone_life_ms(broker, topic);
+    if (life_ms >= 0 && has_backlog(group) && backlogs_of(topic)->of[partition].is_late) {
         return true;
     }
-
-    const struct catalog_image *image = catalog_get(broker->catalog);
-    const struct catalog_topic *catalog = catalog_find_id(image, topic->id);
-    bool is_long = false;
-    if (catalog != NULL) {
-        struct topic_config values;
-        topic_config_of(broker->defaults, catalog, &values);
-        is_long = topic_config_compacts(&values) && pause_ms >= values.delete_retention_ms;
-    }
-
-    catalog_unref(image);
-    return is_long;
+    return group->kind != GROUP_QUEUE && (pause_ms >= broker->groups->conf->retention_ms ||
+                                          (life_ms >= 0 && pause_ms >= life_ms));
 }
 
 /* Compare the offsets that a topic has now with the logs. It must have one. */
@@ -369,9 +508,9 @@ static void return_query(struct group_shard *shard, const struct consumer_group 
     const char *group_name = group_query_text(query, group->name);
     const char *name = group_query_text(query, topic->name);
     for (int32_t i = 0; i < topic->count; i++) {
-        const struct sti_group_start from = {.offset = topic->partitions[i].offset,
+        const struct sti_group_start from = {.offset = position_of(group, &topic->partitions[i]),
                                              .timestamp_ms = STI_OFFSET_EARLIEST};
-        if (from.offset >= 0) {
+        if (topic->partitions[i].offset >= 0) {
             group_query_add(query, name, topic->id, i, from)->group = group_name;
         }
     }
@@ -384,7 +523,7 @@ void group_losses_on_commit(struct group_shard *shard, const struct consumer_gro
                             struct group_topic *topic, const struct sti_group_row *entry,
                             int64_t now_ms)
 {
-    if (group->kind == GROUP_QUEUE || entry->offset < 0) {
+    if (entry->offset < 0) {
         return;
     }
 
@@ -397,7 +536,11 @@ void group_losses_on_commit(struct group_shard *shard, const struct consumer_gro
     bool may_query = !shard->base.ending && shard->lag.returns < RETURNS_MAX;
     if (before < 0 || entry->offset < before) {
         topic->reading_ms = now_ms;
-    } else if (may_query && is_long_pause(shard->broker, topic, now_ms - topic->committed_ms)) {
+        if (has_backlog(group) && (before >= 0 || topic->backlogs == NULL)) {
+            backlogs_of(topic)->has_begun = tombstone_life_ms(shard->broker, topic) >= 0;
+        }
+    } else if (may_query && is_long_pause(shard->broker, group, topic, entry->partition,
+                                          now_ms - topic->committed_ms)) {
         return_query(shard, group, topic);
     }
     topic->committed_ms = now_ms;

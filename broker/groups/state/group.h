@@ -224,6 +224,7 @@ struct group_topic {
     int64_t reading_ms;   /* a tombstone that was removed until then is no new loss of the group */
     int64_t measured_end; /* the sum of the offsets that the group had to reach at the last round */
     uint64_t compacted_sum; /* of how far the partitions with failed records were compacted then */
+    struct group_backlogs *backlogs; /* of a queue or a plugin, or NULL */
 };
 
 /* The protocol of the members. kind.h has the differences. A consumer group changes between the

@@ -44,6 +44,7 @@ void group_topic_free(struct group_topic *topic)
     }
 
     group_charge_end(&topic->charge);
+    free(topic->backlogs);
     free(topic->sparse);
     free(topic->partitions);
     free(topic->name);
