@@ -512,7 +512,6 @@ static void forwarder_commit(struct reader *r, int64_t offset)
 
 static void forwarder_join(struct reader *r)
 {
-    forwarder_commit(NULL, 0);
     reader_init(r, FORWARDER, "t");
     r->call.session_timeout_ms = 60000;
     reader_await(fix, r, 1);

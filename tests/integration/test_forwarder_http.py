@@ -51,8 +51,8 @@ class ReceiverCase(harness.TestCase):
     def configure(self, plugins="", **options):
         return harness.with_plugins(self.folder, plugins + plugin(**{"url": self.receiver.url, **options}))
 
-    def begin(self, partitions=1, prefix=(), **options):
-        self.host = self.node(config=self.configure(**options))
+    def begin(self, partitions=1, prefix=(), sets=(), **options):
+        self.host = self.node(config=self.configure(**options), sets=list(sets))
         self.host.prefix = list(prefix)
         self.host.start()
         self.create("orders", partitions)
@@ -424,7 +424,7 @@ class Outages(ReceiverCase):
 
     def test_a_backlog_that_compaction_takes_is_reported(self):
         self.receiver.script = lambda request: 503
-        self.begin()
+        self.begin(sets=["broker.compaction_interval_ms=50"])
         self.store(*(pb.Record(key=b"%d" % (n % 10), value=b"1") for n in range(100)))
         self.host.wait_metric("streamit_forwarder_waiting_records", 100)
         settings = "-c cleanup.policy=compact -c segment.ms=1s -c max.compaction.lag.ms=1s"

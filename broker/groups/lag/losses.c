@@ -447,8 +447,8 @@ static void check_late(struct broker *broker, const struct consumer_group *group
     struct group_backlogs *backlogs = backlogs_of(topic);
 
     for (const struct group_log_offset *entry = entries; entry < entries + count; entry++) {
-        if (is_known(topic, entry) && backlogs->of[entry->partition].is_late &&
-            !backlogs->has_begun) {
+        if (entry->status == STI_OK && entry->partition < topic->count &&
+            backlogs->of[entry->partition].is_late && !backlogs->has_begun) {
             int64_t position = MAX(entry->from.offset, entry->start);
             report_compacted(broker, group, topic, entry, entry->compacted_end - position);
             backlogs->of[entry->partition].is_late = false;
@@ -494,7 +494,7 @@ static bool is_long_pause(struct broker *broker, const struct consumer_group *gr
                                           (life_ms >= 0 && pause_ms >= life_ms));
 }
 
-/* Compare the offsets that a topic has now with the logs. It must have one. */
+/* Compare the offsets that a topic has now with the logs. It must have one, or a backlog. */
 static void return_query(struct group_shard *shard, const struct consumer_group *group,
                          const struct group_topic *topic)
 {
@@ -508,9 +508,10 @@ static void return_query(struct group_shard *shard, const struct consumer_group 
     const char *group_name = group_query_text(query, group->name);
     const char *name = group_query_text(query, topic->name);
     for (int32_t i = 0; i < topic->count; i++) {
-        const struct sti_group_start from = {.offset = position_of(group, &topic->partitions[i]),
+        const struct group_partition *p = &topic->partitions[i];
+        const struct sti_group_start from = {.offset = p->offset < 0 ? -1 : position_of(group, p),
                                              .timestamp_ms = STI_OFFSET_EARLIEST};
-        if (topic->partitions[i].offset >= 0) {
+        if (p->offset >= 0 || has_backlog(group)) {
             group_query_add(query, name, topic->id, i, from)->group = group_name;
         }
     }
@@ -534,13 +535,18 @@ void group_losses_on_commit(struct group_shard *shard, const struct consumer_gro
 
     int64_t before = topic->partitions[entry->partition].offset;
     bool may_query = !shard->base.ending && shard->lag.returns < RETURNS_MAX;
-    if (before < 0 || entry->offset < before) {
+    bool goes_back = entry->offset < before;
+    if (before < 0 || goes_back) {
         topic->reading_ms = now_ms;
-        if (has_backlog(group) && (before >= 0 || topic->backlogs == NULL)) {
+        if (has_backlog(group) && (goes_back || topic->backlogs == NULL)) {
             backlogs_of(topic)->has_begun = tombstone_life_ms(shard->broker, topic) >= 0;
         }
-    } else if (may_query && is_long_pause(shard->broker, group, topic, entry->partition,
-                                          now_ms - topic->committed_ms)) {
+    }
+
+    bool continues = !goes_back && (before >= 0 || has_backlog(group));
+    if (continues && may_query &&
+        is_long_pause(shard->broker, group, topic, entry->partition,
+                      now_ms - topic->committed_ms)) {
         return_query(shard, group, topic);
     }
     topic->committed_ms = now_ms;
