@@ -259,13 +259,16 @@ const struct advice advice[] = {
      "Create a topic, and run `streamit group alter GROUP --config "
      "errors.deadletterqueue.topic.name=TOPIC`. The log event queue_records_dropped says where "
      "records were dropped; their topic keeps them until its retention ends."},
-    {"records_deleted", false, "Records were deleted before a worker had finished them.",
+    {"records_deleted", false,
+     "Records were deleted or compacted before a worker had finished them.",
      "Start workers, retry failed records in time, and keep retention.ms and retention.bytes above "
      "the longest backlog. If the group is no longer used, run `streamit group delete`. A node "
-     "shows its log event queue_records_deleted here for a day, or until a restart."},
-    {"backlog_deleted", false, "The plugin of this group was not running, and does not get them.",
-     "Start it, or run `streamit group delete` if it was removed. The log event "
-     "group_records_skipped names each group. This is shown for a day, or until a restart."},
+     "shows its log events queue_records_deleted and group_backlog_compacted here for a day, or "
+     "until a restart."},
+    {"backlog_deleted", false, "They were deleted or compacted before the plugin had sent them.",
+     "Keep the plugin and its receiver running, or run `streamit group delete` if it was removed. "
+     "The log events group_records_skipped and group_backlog_compacted name each group. This is "
+     "shown for a day, or until a restart."},
     {"tombstones_missed", false,
      "A copy that this group keeps of the topic may still have keys that were deleted.",
      "Empty the copy, and run `streamit group reset GROUP --topic TOPIC --to beginning`. Keep "

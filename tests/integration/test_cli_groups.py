@@ -171,6 +171,7 @@ class Groups(harness.TestCase):
             {
                 "group": "g",
                 "dry_run": True,
+                "losses": [],
                 "partitions": [{"topic": "t", "partition": p, "offset": 3, "old_offset": 10} for p in range(4)],
             },
         )

@@ -79,6 +79,8 @@ VALUES = {
     "ConfigEntry.value": "86400000",
     "ChangeClusterRequest.operation": pb.CLUSTER_MOVE,
     "ChangeClusterRequest.replicas": None,
+    "PreviewChangeRequest.change": pb.CHANGE_KIND_ALTER_TOPIC,
+    "PreviewChangeRequest.partitions": None,
     "LeaveGroupRequest.member_id": "m",
     "user": "eve",
     "password": PASSWORD,
