@@ -178,7 +178,7 @@ clean: ## remove the build folders
 
 # These would install packages before anything has checked the compiler.
 .PHONY: toolchain
-deps-slow test-full: toolchain
+deps-python deps-slow test-full: toolchain
 toolchain:
 	@tools/toolchain.sh check
 
