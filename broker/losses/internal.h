@@ -91,7 +91,7 @@ static inline bool loss_is_of_group(const struct sti_preview *call)
 /* Add the topics from which an alteration takes something. */
 void loss_plan_add_altered(struct loss_plan *plan, const struct sti_topic_change *change);
 /* Add a topic of any other change. */
-void loss_plan_add(struct loss_plan *plan, const struct catalog_topic *topic);
+void loss_plan_add(struct loss_plan *plan, const struct catalog_topic *catalog);
 /* Sort the topics by name, and fill the request. No topic is added afterwards. */
 void loss_plan_seal(struct loss_plan *plan);
 /* Add up the answers of the leaders. @return true if a reader can lose something */

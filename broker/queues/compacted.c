@@ -18,8 +18,9 @@ static void pass(struct search *search, int64_t end, bool are_missing)
         }
 
         search->next = passed.last + 1;
-        if (passed.last == search->range->last && ++search->range < search->end) {
-            search->next = search->range->first;
+        if (passed.last == search->range->last) {
+            search->range++;
+            search->next = search->range < search->end ? search->range->first : search->next;
         }
     }
 }

@@ -307,12 +307,9 @@ class Logs(MetricsCase):
         with open(path, encoding="utf-8") as file:
             text = file.read()
         with open(path, "w", encoding="utf-8") as file:
-            file.write(
-                text.replace("node: {\n", 'node: {\n  log_levels = [ "kernel=warn" ];\n')
-                + 'topics: ( { name = "t"; } );\n'
-            )
+            file.write(text.replace("node: {\n", 'node: {\n  log_levels = [ "kernel=warn" ]; executor_threads = 3;\n'))
         node.process.send_signal(signal.SIGHUP)
-        node.wait_log("reload_waits")  # a warning about the topics
+        node.wait_log("reload_waits")  # a warning about the threads
         self.assertEqual(node.stop(), 0)
         self.assertEqual(
             node.events("reloaded") + node.events("stopped"),
