@@ -150,6 +150,12 @@ static void test_declared_retention_holds_before_it_is_stored(void **state)
 
     assert_int_equal(fix_alter(fix, "a", -1, "retention.ms", "59m"), STI_E_INVALID_ARGUMENT);
     assert_int_equal(fix_alter(fix, "a", -1, "retention.ms", "2h"), STI_OK);
+
+    /* The proposal of the new epochs was refused too, and a stop before its retry reports that. */
+    for (int i = 0; broker_epoch_bump_check(fix->self, /* durable */ false, NULL) != STI_OK; i++) {
+        assert_true(i < FIX_PATIENCE_S * 1000);
+        nanosleep(&(struct timespec){.tv_nsec = 1000000}, NULL);
+    }
     fix_free(fix);
 }
 
