@@ -306,19 +306,36 @@ static void check_counts(const struct simqueue_term *term, const struct group_qu
     }
 }
 
-static int stop_if_empty(void *arg, const struct sti_batch_header *header)
-{
-    (void)arg;
-    return header->record_count == 0;
-}
-
-/* True if compaction has emptied the batch of an offset. Each replica compacts by itself. */
+/* True if compaction has removed the record at an offset. Each replica compacts by itself. */
 static bool is_emptied(const struct sim_node *node, int64_t offset)
 {
     struct sti_storage_partition *store = sim_disk_find_topic(node->disk, SIM_LATEST, 0);
+    struct sti_slice slice;
+    struct sti_storage_read read = {.struct_size = sizeof read,
+                                    .flags = STI_READ_MEMORY,
+                                    .offset = offset,
+                                    .end_offset = offset + 1,
+                                    .max_bytes = 1,
+                                    .slices = &slice,
+                                    .slice_max = 1};
+    struct sti_batch_iter iter = {0};
+    struct sti_record record;
     struct sti_err err;
-    return store != NULL &&
-           sim_disk_storage->headers(store, offset, offset + 1, stop_if_empty, NULL, &err) == 1;
+
+    if (store == NULL ||
+        sti_storage_read_wait(sim_disk_storage->read, store, &read, &err) != STI_OK ||
+        read.slice_count == 0) {
+        return false;
+    }
+
+    int rc = sti_batch_iter_init(&iter, slice.data, slice.len, STI_BATCH_INFLATED_MAX, &err);
+    do {
+        rc = rc == STI_OK ? sti_batch_iter_next(&iter, &record, &err) : rc;
+    } while (rc == STI_OK && record.offset != offset);
+
+    sti_batch_iter_fini(&iter);
+    sti_slice_release(&slice);
+    return rc == STI_E_END;
 }
 
 /* All zero if the node lacks the partition. */
