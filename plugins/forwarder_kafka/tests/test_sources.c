@@ -14,7 +14,11 @@ enum { FLIGHTS = 4, ORDERS = 4 * 3 * 2 };
 static const struct fwd_mark marks[FLIGHTS + 1] = {{9, 1}, {10, 1}, {12, 1}, {13, 2}, {20, 3}};
 static struct fwd_mark committed;
 
-static void commit(struct sti_gateway_partition *partition, int64_t offset, int32_t leader_epoch)
+/* The engine's own function needs a partition that the engine has allocated. */
+void __wrap_sti_sink_commit(struct sti_sink_partition *partition, int64_t offset,
+                            int32_t leader_epoch);
+void __wrap_sti_sink_commit(struct sti_sink_partition *partition, int64_t offset,
+                            int32_t leader_epoch)
 {
     (void)partition;
     committed = (struct fwd_mark){offset, leader_epoch};
@@ -36,8 +40,7 @@ static void source_fill(struct fwd_source *source, struct fwd_flight flights[FLI
 
 static void test_acknowledgements_in_every_order(void **state)
 {
-    const struct sti_gateway gateway = {.commit = commit};
-    struct forwarder fwd = {.sink.gateway = &gateway};
+    struct forwarder fwd = {0};
     struct fwd_flight flights[FLIGHTS];
 
     (void)state;
