@@ -51,9 +51,10 @@ char **arguments_take(int argc, char **argv)
 {
     static char **volatile kept; /* so that a leak checker finds the copy */
 
-    char **copy = xcalloc((size_t)argc + 1, sizeof *copy);
+    /* The caller may replace pointers in the first half. The second keeps their texts reachable. */
+    char **copy = xcalloc(2 * (size_t)argc + 1, sizeof *copy);
     for (int i = 0; i < argc; i++) {
-        copy[i] = xstrdup(argv[i]);
+        copy[i] = copy[argc + 1 + i] = xstrdup(argv[i]);
     }
 
     for (int i = 1; i < argc; i++) {
