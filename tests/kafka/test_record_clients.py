@@ -90,6 +90,7 @@ def write_python(node, codec, records):
         api_version=(2, 4),
         request_timeout_ms=WAIT_MS,
         max_block_ms=WAIT_MS,
+        delivery_timeout_ms=2 * WAIT_MS,
     )
     for sent in [
         producer.send("t", record.value, record.key, [("name", b"value")], 0, record.timestamp) for record in records
