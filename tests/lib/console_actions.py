@@ -59,7 +59,7 @@ class Keyboard:
     def open(self, node, at):
         self.page.call("Page.navigate", url="about:blank")
         self.page.open(f"http://{node.http}/#{at}")
-        self.page.wait("state.page?.loaded")
+        self.page.wait("state.page?.loaded && session.hasAuth !== null")  # two requests, in any order
 
     def tab_to(self, selector, text=""):
         matches = f"(e => e.matches({json.dumps(selector)}) && e.checkVisibility() && e.innerText.startsWith({json.dumps(text)}))"

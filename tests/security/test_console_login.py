@@ -166,7 +166,7 @@ class InBrowser(BrowserCase):
         self.submit_login(keys, **fields)
         page.wait(
             "document.querySelector('.login:not([aria-busy]) .problem')"
-            " || typeof state === 'object' && state.page?.loaded && !session.isLocked"
+            " || typeof state === 'object' && state.page?.loaded && session.hasAuth && !document.querySelector('.locked')"
         )
         return page.run("document.querySelector('.login .problem')?.innerText ?? ''")
 
