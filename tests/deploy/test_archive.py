@@ -143,9 +143,18 @@ class Unpacked(harness.TestCase):
 
 @unittest.skipIf(containers.missing(), f"this needs {containers.missing()}")
 class BareDebian(harness.TestCase):
-    def test_an_ordinary_user_runs_a_node_and_a_cluster(self):
+    """An ordinary user runs a node and a cluster."""
+
+    @unittest.skipUnless(IS_DEBIAN_12, "this needs a build on Debian 12")
+    def test_12(self):
+        self.run_on("bookworm")
+
+    def test_13(self):
+        self.run_on("trixie")
+
+    def run_on(self, release):
         root = self.path("machine")
-        containers.bare_debian(root, "trixie")
+        containers.bare_debian(root, release)
         run_archive(root)
 
 
