@@ -97,6 +97,14 @@ static bool has_complete_frame(const struct kafka_conn *conn)
     return conn->frame != NULL && conn->frame->funded && conn->have == conn->frame->len;
 }
 
+/* True if a request of this API begins at `pos`. Both pointers may be NULL. */
+static bool is_request_at(const struct net_buffer *input, uint64_t pos,
+                          const struct kafka_schema *schema)
+{
+    return input != NULL && schema != NULL && pos + sizeof(int16_t) <= input->len &&
+           load_be16(input->data + pos) == schema->key;
+}
+
 static bool must_wait(const struct kafka_conn *conn)
 {
     int64_t active_max = conn->listener->conf->requests_per_connection_max;
@@ -119,7 +127,8 @@ static bool must_wait(const struct kafka_conn *conn)
     }
 
     /* As in Kafka, a request must see the effects of the earlier ones on its connection. */
-    return conn->running > 0 && has_complete_frame(conn) && !kafka_frame_overlaps(conn->frame);
+    return conn->running > 0 && has_complete_frame(conn) &&
+           !is_request_at(conn->frame, 0, conn->overlapping);
 }
 
 static bool is_paused_by_query(const struct kafka_conn *conn)
@@ -653,8 +662,7 @@ static void on_drain(struct net_conn *base)
 
 static bool is_produce_at(const struct net_buffer *input, uint64_t pos)
 {
-    return input != NULL && pos + sizeof(int16_t) <= input->len &&
-           load_be16(input->data + pos) == kafka_schema_produce.key;
+    return is_request_at(input, pos, &kafka_schema_produce);
 }
 
 /* True if the input that waits in conn->rest has the start of a Produce request. */
@@ -692,7 +700,7 @@ static void on_closed(struct net_conn *base)
     pthread_mutex_unlock(&conn->listener->conns_mu);
 
     net_waiter_cancel(&conn->waiter);
-    if ((has_complete_frame(conn) && kafka_frame_overlaps(conn->frame)) || rest_has_produce(conn)) {
+    if ((has_complete_frame(conn) && is_produce_at(conn->frame, 0)) || rest_has_produce(conn)) {
         kafka_conn_log_drop(conn, "it had not begun when the connection closed");
     }
     if (conn->frame != NULL) {

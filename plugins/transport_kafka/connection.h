@@ -54,6 +54,8 @@ struct kafka_conn {
     uint32_t running;             /* requests whose handlers have not ended */
     uint32_t active;              /* those, and requests whose responses have not been sent */
     uint64_t unsent_bytes;
+    /* The API of the running requests, if more of it may start meanwhile; else NULL. */
+    const struct kafka_schema *overlapping;
     struct produce_window window; /* of the running requests */
     bool finished;                /* the last response is in the output */
 
@@ -91,8 +93,6 @@ uint64_t kafka_request_part(const struct kafka_listener *listener);
 /* The size of the largest Produce request that the node has memory for, in bytes. Only one request
  * at a time exceeds kafka_request_part. */
 uint64_t kafka_produce_bytes_max(const struct kafka_listener *listener);
-/* True if the frame has a request that may start while earlier ones run. */
-bool kafka_frame_overlaps(const struct net_buffer *frame);
 /* Take over a complete frame, and start its request. */
 void kafka_request_begin(struct kafka_conn *conn, struct net_buffer *frame);
 /* True if the request waits for something that only its client needs. */

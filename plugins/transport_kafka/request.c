@@ -51,6 +51,12 @@ static bool overlaps(const struct kafka_request *request)
     return (request->api->flags & KAFKA_API_OVERLAPS) != 0;
 }
 
+/* The client of such a request may not wait for it, so the request can outlive its connection. */
+static bool is_produce(const struct kafka_request *request)
+{
+    return request->api->schema == &kafka_schema_produce;
+}
+
 static bool has_work_left(const struct kafka_request *request)
 {
     return request->step != NULL && request->step != kafka_respond;
@@ -238,7 +244,7 @@ static void finish(struct kafka_request *request)
     sti_metric_add(metrics_of(request)->sent_bytes, request->out_bytes);
     sti_histogram_record(metrics_of(request)->duration_us, now_us - request->context.received_us);
 
-    bool loses_connection = overlaps(request) && (conn->base.closed || conn->ending);
+    bool loses_connection = is_produce(request) && (conn->base.closed || conn->ending);
     if (loses_connection && (has_work_left(request) || request->close_reason != NULL)) {
         kafka_conn_log_drop(conn, request->close_reason != NULL ? request->close_reason : closing);
     }
@@ -463,7 +469,7 @@ static void advance(struct kafka_request *request)
 
 bool kafka_request_is_waiting(const struct kafka_request *request)
 {
-    return !overlaps(request) && (request->cancel != NULL || request->delayed);
+    return !is_produce(request) && (request->cancel != NULL || request->delayed);
 }
 
 /* Let a Produce request that waits outlive its connection, because a client with acks=0 does not
@@ -483,11 +489,11 @@ void kafka_request_cancel(struct kafka_request *request)
     struct kafka_conn *conn = request->conn;
     const struct sti_host *host = request->listener->host;
 
-    if (conn->base.closed && !overlaps(request)) { /* an append with acks=0 must complete */
+    if (conn->base.closed && !is_produce(request)) { /* an append with acks=0 must complete */
         __atomic_store_n(&request->context.cancelled, 1, __ATOMIC_RELAXED);
     }
 
-    bool is_abandoned_append = conn->base.closed && overlaps(request) && conn->holder == request;
+    bool is_abandoned_append = conn->base.closed && is_produce(request) && conn->holder == request;
     if (is_abandoned_append && !conn->base.draining && orphan(request)) {
         return;
     }
@@ -829,13 +835,6 @@ static void decode(struct kafka_request *request)
     }
 }
 
-bool kafka_frame_overlaps(const struct net_buffer *frame)
-{
-    const struct kafka_served *api =
-        frame->len >= 2 ? kafka_served_find((int16_t)load_be16(frame->data)) : NULL;
-    return api != NULL && (api->flags & KAFKA_API_OVERLAPS) != 0;
-}
-
 /* Close a connection because of a request that has not begun. It may be the first one, so only its
  * header names the client. */
 static void refuse(struct kafka_conn *conn, const struct kafka_header *header, enum kafka_close why,
@@ -977,7 +976,8 @@ void kafka_request_begin(struct kafka_conn *conn, struct net_buffer *frame)
     }
 
     (void)atomic_fetch_add_explicit(&conn->users, 1, memory_order_relaxed);
-    if (overlaps(request)) {
+    conn->overlapping = overlaps(request) ? api->schema : NULL;
+    if (is_produce(request)) {
         net_conn_count_request(&conn->base);
     } else if (conn->rest != NULL) { /* it is no retry after the response to an earlier request */
         request->context.received_us = conn->base.read_us;

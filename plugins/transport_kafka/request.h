@@ -13,8 +13,8 @@
  * Likewise, a step must not use the arena after it has made a call whose `done` may use it.
  *
  * Order. The next request of the connection starts when the handler has ended. With
- * KAFKA_API_OVERLAPS it starts earlier: when a step on the loop returns without having named a next
- * step. Responses are sent in the order of the requests.
+ * KAFKA_API_OVERLAPS, one of the same API starts earlier: when a step on the loop returns without
+ * having named a next step. Responses are sent in the order of the requests.
  *
  * When the connection has closed, no further step runs, and the response is dropped. `release` runs
  * in any case.

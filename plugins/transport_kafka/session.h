@@ -13,6 +13,7 @@
 #ifndef STREAMIT_TRANSPORT_KAFKA_SESSION_H
 #define STREAMIT_TRANSPORT_KAFKA_SESSION_H
 
+#include "lib/base/list.h"
 #include "lib/net/usage.h"
 #include "listener.h"
 
@@ -47,6 +48,8 @@ struct kafka_session {
     void *share;
     void (*share_free)(void *share);
     uint64_t share_locks_end_us; /* the share session has no locks after this time */
+
+    struct list commits; /* for the handler of OffsetCommit: api/commit_queue.c */
 
     /* For the handler of Metadata. */
     bool admitted;               /* ApiVersions 3 or later has had a response */

@@ -2,7 +2,7 @@
 streamit_scripts(kafka connections metadata records record_clients topics offsets classic consumer_groups transactions security
   LABELS integration kafka)
 streamit_scripts(kafka racks corrupt_reads LABELS integration kafka slow)
-streamit_scripts(kafka queues LABELS integration kafka threads)
+streamit_scripts(kafka async_commits queues LABELS integration kafka threads)
 streamit_scripts(kafka queue_failover LABELS integration kafka slow threads)
 streamit_scripts(kafka dead_letters queue_storage quorum site_rules LABELS integration kafka)
 streamit_scripts(kafka client_list LABELS integration kafka threads)

@@ -41,7 +41,7 @@ const struct kafka_served kafka_served[] = {
 
     /* offsets */
     API(find_coordinator, 0),
-    API(offset_commit, 0),
+    API(offset_commit, KAFKA_API_OVERLAPS),
     API(offset_fetch, KAFKA_API_QUERY),
     API(offset_delete, 0),
     API(consumer_group_heartbeat, 0),

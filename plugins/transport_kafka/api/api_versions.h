@@ -8,7 +8,7 @@ struct kafka_request;
 
 enum {
     KAFKA_API_PUBLIC = 1,   /* served before the client has authenticated */
-    KAFKA_API_OVERLAPS = 2, /* may start while earlier requests with this flag are running */
+    KAFKA_API_OVERLAPS = 2, /* may start while earlier requests of this API are running */
     KAFKA_API_QUERY = 4 /* changes nothing, and no producer needs it: it may end with its client */
 };
 

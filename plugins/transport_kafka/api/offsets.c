@@ -1,4 +1,5 @@
 /* offsets.c -- FindCoordinator, OffsetCommit, TxnOffsetCommit, OffsetFetch and OffsetDelete. */
+#include "commit_queue.h"
 #include "group_call.h"
 #include "metadata_view.h"
 #include "partitions.h"
@@ -305,7 +306,7 @@ void kafka_handle_offset_commit(struct kafka_request *request)
     state->call.instance_id = body->group_instance_id;
     state->call.member_epoch = body->generation_id_or_member_epoch;
     state->call.flags |= request->version < EPOCH_VERSION ? STI_GROUP_BY_GENERATION : 0;
-    kafka_group_call_run(request);
+    kafka_commit_enqueue(request);
 }
 
 static void txn_commit_respond(struct kafka_request *request)
