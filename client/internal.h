@@ -37,6 +37,7 @@
 #undef STI_ASSERT
 #define STI_ASSERT STI_DEBUG_ASSERT
 
+#include "lib/base/hash_table.h"
 #include "lib/base/list.h"
 #include "streamit/client.h"
 #include "streamit/v1/streamit.pb-c.h"
@@ -547,6 +548,7 @@ struct client_leader {
 /* The cached metadata of a topic. It lives as long as the client. */
 struct client_topic {
     struct client_topic *next;
+    struct hash_node by_name; /* in client->topics_by_name */
     struct sti_client *client;
     char *name;
     _Atomic int32_t count;         /* partitions; 0: not known yet */
@@ -651,6 +653,7 @@ struct sti_client {
     _Atomic bool waiting_reported;
     _Atomic uint32_t elections; /* number of calls of client_timers_on_new_leader */
     struct client_topic *topics;
+    struct hash_table topics_by_name;
     struct client_cluster
         *_Atomic cluster;     /* NULL before the first lookup; set by the poll thread */
     _Atomic uint32_t cancels; /* number of calls of sti_client_cancel */

@@ -21,6 +21,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "lib/base/hash.h"
 #include "streamit/minmax.h"
 
 #define MESSAGE_BYTES_DEFAULT (1u << 20)
@@ -507,7 +508,7 @@ struct client_conn *client_topic_leader(struct client_topic *topic, int32_t part
 
 /* Add a topic that has not been looked up yet. Returns NULL if memory runs out.
  * @locks client->mu held */
-static struct client_topic *topic_add(struct sti_client *client, const char *name)
+static struct client_topic *topic_add(struct sti_client *client, const char *name, uint64_t hash)
 {
     struct client_topic *topic = calloc(1, sizeof *topic);
     if (topic == NULL) {
@@ -516,7 +517,8 @@ static struct client_topic *topic_add(struct sti_client *client, const char *nam
 
     topic->client = client;
     topic->name = strdup(name);
-    if (topic->name == NULL) {
+    if (topic->name == NULL || !hash_table_add(&client->topics_by_name, &topic->by_name, hash)) {
+        free(topic->name);
         free(topic);
         return NULL;
     }
@@ -528,16 +530,25 @@ static struct client_topic *topic_add(struct sti_client *client, const char *nam
     return topic;
 }
 
+/* @locks client->mu held */
+static struct client_topic *topic_find(struct sti_client *client, const char *name, uint64_t hash)
+{
+    HASH_FOR_BUCKET (topic, &client->topics_by_name, hash, struct client_topic, by_name) {
+        if (strcmp(topic->name, name) == 0) {
+            return topic;
+        }
+    }
+    return NULL;
+}
+
 struct client_topic *client_topic_get(struct sti_client *client, const char *name)
 {
-    pthread_mutex_lock(&client->mu);
-    struct client_topic *topic = client->topics;
-    while (topic != NULL && strcmp(topic->name, name) != 0) {
-        topic = topic->next;
-    }
+    uint64_t hash = hash64_text(HASH64_INIT, name);
 
+    pthread_mutex_lock(&client->mu);
+    struct client_topic *topic = topic_find(client, name, hash);
     if (topic == NULL) {
-        topic = topic_add(client, name);
+        topic = topic_add(client, name, hash);
     }
     pthread_mutex_unlock(&client->mu);
     return topic;
@@ -575,6 +586,7 @@ void client_topics_watch(struct sti_client *client)
 
 void client_topics_free(struct sti_client *client)
 {
+    hash_table_fini(&client->topics_by_name);
     while (client->topics != NULL) {
         struct client_topic *topic = client->topics;
         client->topics = topic->next;
