@@ -24,11 +24,13 @@ RUN cmake -S . -B build -G Ninja && ninja -C build programs \
 
 FROM debian:trixie-slim
 COPY tools/install-deps.sh tools/packages.txt /tmp/
-# The packages bring 10 MB that no program loads: gRPC without TLS, its code generator, and Brotli's encoder.
-RUN /tmp/install-deps.sh image \
+# The packages bring 10 MB that no program loads: gRPC without TLS, its code generator, Brotli's encoder, and Expat for
+# UTF-16. The layer would also get a copy of debconf's whole database.
+RUN sed 's|/var/cache/debconf|/tmp|' /etc/debconf.conf > /tmp/debconf.conf \
+ && DEBCONF_SYSTEMRC=/tmp/debconf.conf /tmp/install-deps.sh image \
  && rm -f /usr/lib/*/libgrpc_unsecure.so.* /usr/lib/*/libgrpc_plugin_support.so.* /usr/lib/*/libprotoc.so.* \
-    /usr/lib/*/libbrotlienc.so.* \
- && rm -rf /tmp/* /var/lib/apt/lists/* /var/cache/apt/* /var/cache/debconf/*-old /var/log/* \
+    /usr/lib/*/libbrotlienc.so.* /usr/lib/*/libexpatw.so.* \
+ && rm -rf /tmp/* /var/lib/apt/lists/* /var/cache/apt/* /var/lib/dpkg/*-old /var/log/* \
  && groupadd --gid 10001 streamit \
  && useradd --uid 10001 --gid streamit --no-create-home --home-dir /var/lib/streamit --shell /usr/sbin/nologin streamit \
  && install -d -o streamit -g streamit -m 750 /var/lib/streamit

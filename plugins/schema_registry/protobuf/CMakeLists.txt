@@ -34,6 +34,9 @@ execute_process(COMMAND ${CMAKE_CXX_COMPILER} -print-file-name=libstdc++.a OUTPU
 cmake_path(NORMAL_PATH runtime)
 if(EXISTS "${runtime}" AND NOT runtime MATCHES "^(/usr)?/lib")
   target_link_options(schema_registry_child PRIVATE -static-libstdc++)
+  # Protobuf's headers include <iostream>, which names this symbol only to have std::cout linked, with 1 MB of locales.
+  # The program uses no streams, and libprotobuf has those of the system.
+  target_link_options(schema_registry_child PRIVATE LINKER:--defsym=_ZSt21ios_base_library_initv=0)
 endif()
 
 set_target_properties(schema_registry_child PROPERTIES OUTPUT_NAME schema_registry_protobuf
