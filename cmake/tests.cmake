@@ -12,13 +12,10 @@ set(STREAMIT_TEST_ENVIRONMENT "STREAMIT_BUILD=${CMAKE_BINARY_DIR}" "STREAMIT_FAU
   "STREAMIT_SANITIZED=$<BOOL:${STREAMIT_SANITIZED}>" PYTHONDONTWRITEBYTECODE=1
   STREAMIT_PROFILES_FILE=/dev/null STREAMIT_PROFILE=)
 if(STREAMIT_ASAN)
-  # The sanitizers of GCC 12 and clang 14 guess where the thread-local block of a loaded library is. The guess is wrong
-  # if the block begins 16 bytes into a page, and the leak check then crashes at exit. Without the guess, the check
-  # still scans these blocks.
   set(options detect_leaks=1:abort_on_error=0:halt_on_error=1:detect_stack_use_after_return=0:quarantine_size_mb=64)
   string(APPEND options :handle_sigill=1:handle_sigtrap=1) # the traps of UBSan
   list(APPEND STREAMIT_TEST_ENVIRONMENT
-    "LSAN_OPTIONS=suppressions=${PROJECT_SOURCE_DIR}/tests/lib/lsan.supp:print_suppressions=0:intercept_tls_get_addr=0"
+    "LSAN_OPTIONS=suppressions=${PROJECT_SOURCE_DIR}/tests/lib/lsan.supp:print_suppressions=0"
     ASAN_OPTIONS=${options})
 endif()
 if(STREAMIT_COVERAGE)
@@ -31,7 +28,7 @@ endif()
 if(STREAMIT_TSAN)
   # ThreadSanitizer cannot see how other libraries synchronize, so it must ignore their calls of memcpy and free.
   # ignore_noninstrumented_modules does that too, but also hides every report on the order of locks.
-  set(options ignore_interceptors_accesses=1:history_size=4:intercept_tls_get_addr=0)
+  set(options ignore_interceptors_accesses=1:history_size=4)
   string(APPEND options :detect_deadlocks=1:second_deadlock_stack=1)
   list(APPEND STREAMIT_TEST_ENVIRONMENT "TSAN_OPTIONS=suppressions=${PROJECT_SOURCE_DIR}/tests/lib/tsan.supp:${options}")
 endif()

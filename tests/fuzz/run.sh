@@ -38,7 +38,7 @@ fuzz()
     [ -e "$here/dict/$name.dict" ] && set -- "$@" "-dict=$here/dict/$name.dict"
     # A whole node has so many features that libFuzzer would spend half of the time on weighing them.
     grep -q node/node.h "$here/fuzz_$name.c" && set -- "$@" -entropic=0
-    LSAN_OPTIONS="suppressions=$here/lsan.supp:print_suppressions=0:intercept_tls_get_addr=0" \
+    LSAN_OPTIONS="suppressions=$here/lsan.supp:print_suppressions=0" \
         ASAN_OPTIONS=detect_leaks=1:allocator_may_return_null=1 UBSAN_OPTIONS=print_stacktrace=1:halt_on_error=1 \
         "$build/tests/fuzz_$name" -timeout=20 -rss_limit_mb=1500 -max_len=16384 -print_final_stats=1 \
         -artifact_prefix="$found/$name-" "$@" > "$log" 2>&1
