@@ -1,5 +1,5 @@
 set(storage_mmap_sources plugin.c folder.c store.c partition.c sizes.c segment.c file.c index.c log.c view.c read.c tail_cache.c time_lookup.c
-  trust.c flush.c sync_time.c journal.c journal_file.c journal_member.c journal_read.c journal_replay.c
+  trust.c flush.c sync_time.c journal.c journal_file.c journal_member.c journal_pace.c journal_read.c journal_replay.c
   truncate.c replace.c recovery.c epochs.c checkpoint.c blob.c disk.c space.c reserve.c spare.c corruption.c scrub.c verify.c)
 streamit_plugin(storage_mmap ${storage_mmap_sources} LINK streamit_batch streamit_engine)
 
@@ -25,6 +25,7 @@ target_compile_definitions(test_storage_mmap_flush PRIVATE STI_FAULT_TESTED=1)
 streamit_unit_test(test_storage_mmap_journal tests/test_journal.c LINK storage_fixture storage_mmap_tested)
 target_compile_definitions(test_storage_mmap_journal PRIVATE STI_FAULT_TESTED=1)
 target_link_options(test_storage_mmap_journal PRIVATE -Wl,--wrap=copy_file_range)
+streamit_unit_test(test_storage_mmap_pace tests/test_pace.c LINK storage_fixture storage_mmap_tested)
 streamit_unit_test(test_storage_mmap_corruption tests/test_corruption.c LINK storage_fixture storage_mmap_tested
   LABELS unit long_form)
 streamit_unit_test(test_storage_mmap_files tests/test_files.c LINK storage_fixture storage_mmap_tested)

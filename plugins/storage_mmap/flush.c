@@ -477,6 +477,8 @@ void seglog_flush_notify(struct sti_storage_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
 
+    seglog_pace_count_waiting(part);
+
     /* The journal and the sync job both come here, and the events must not overlap. */
     if (part->notifying) {
         return;
@@ -802,6 +804,7 @@ struct seglog_waiter *seglog_flush_detach(struct sti_storage_partition *part)
 {
     pthread_mutex_lock(&part->mu);
     part->sync_paused = part->closing = true;
+    seglog_pace_count_waiting(part);
     (void)seglog_job_cancel(part->tick_job);
     abandon_job(part, &part->tick_job);
     abandon_job(part, &part->sync_job);

@@ -21,10 +21,6 @@ enum {
     GROWTH = 8,                 /* the factor by which a file may grow while the other retires */
     MEMORY_DIVISOR = 4,    /* of node.memory_bytes_max for a file, because a replay reads both */
     FREE_DIVISOR = 16,     /* a file may take at most this part of the free space */
-    EAGER_BYTES = 1 << 20, /* a frame of this size waits for nothing */
-    GATHER_DIVISOR = 8,    /* overlapping writers get this part of a sync to join a frame, */
-    GATHER_US_MIN = 100,   /* if that is worth a timer */
-    GATHER_US_MAX = 2000,
     BLOCK_BYTES = 4096,
     PAUSE_US = 10000000 /* after a failure */
 };
@@ -76,12 +72,17 @@ static enum step next_step(struct seglog_journal *journal)
     return has_slots || has_retired ? STEP_FRAME : STEP_NONE;
 }
 
+static bool has_enough(struct seglog_journal *journal)
+{
+    return seglog_pace_has_enough(&journal->pace, open_frame(journal));
+}
+
 /* True if the next step is a frame that must wait for next_us. @locks journal->mu held */
 static bool is_early(struct seglog_journal *journal, enum step step)
 {
-    return step == STEP_FRAME && journal->state == SEGLOG_JOURNAL_ACTIVE && journal->next_us != 0 &&
-           open_frame(journal)->len < EAGER_BYTES &&
-           sti_now_us(journal->store->host) < journal->next_us;
+    return step == STEP_FRAME && journal->state == SEGLOG_JOURNAL_ACTIVE &&
+           journal->pace.next_us != 0 && !has_enough(journal) &&
+           sti_now_us(journal->store->host) < journal->pace.next_us;
 }
 
 void seglog_journal_wake_and_unlock(struct seglog_journal *journal)
@@ -99,9 +100,9 @@ void seglog_journal_wake_and_unlock(struct seglog_journal *journal)
             sti_work_begin(journal->store->work);
         }
         if (journal->waiting) {
-            host->timer_arm(host->ctx, &journal->pace_timer, journal->next_us);
+            host->timer_arm(host->ctx, &journal->pace_timer, journal->pace.next_us);
         }
-    } else if (journal->waiting && (journal->stopping || open_frame(journal)->len >= EAGER_BYTES)) {
+    } else if (journal->waiting && (journal->stopping || has_enough(journal))) {
         journal->waiting = false;
         posts = host->timer_cancel(host->ctx, &journal->pace_timer);
     }
@@ -405,32 +406,6 @@ static bool make_room(struct seglog_journal *journal, const struct seglog_frame 
     return fits;
 }
 
-/* Set the time of the next frame, after one that was written between these times. */
-static void pace(struct seglog_journal *journal, const struct seglog_frame *frame,
-                 uint64_t begin_us, uint64_t end_us)
-{
-    uint64_t interval_us = (uint64_t)journal->store->conf->journal_interval_ms * 1000u;
-    uint64_t gather_us = MIN((end_us - begin_us) / GATHER_DIVISOR, (uint64_t)GATHER_US_MAX);
-
-    /* The last writes of a shutdown must not time out. */
-    const struct sti_host *host = journal->store->host;
-    bool waits = interval_us > 0 && host->node_state(host->ctx) != STI_NODE_DRAINING;
-
-    /* Each frame uses one interval of the time that has passed, of which the last few are saved. */
-    int64_t interval = (int64_t)interval_us, begin = (int64_t)begin_us;
-    int64_t earliest = begin - journal->store->conf->journal_burst_syncs * interval;
-    int64_t used = journal->used_us != 0 ? MAX(journal->used_us, earliest) : earliest;
-    journal->used_us = MIN(used, begin) + interval;
-    journal->next_us = waits && journal->used_us > begin ? (uint64_t)journal->used_us : 0;
-
-    /* Writers that wait for this frame come back soon. Without a pause they would just miss the
-     * next one, and wait for two syncs. */
-    bool overlap = frame->append_count + open_frame(journal)->append_count > 1;
-    if (overlap && gather_us >= GATHER_US_MIN) {
-        journal->next_us = MAX(journal->next_us, end_us + gather_us);
-    }
-}
-
 /* The space that a replay may need: the entries, and a last block for each partition. */
 static uint64_t replay_bytes(const struct seglog_journal *journal)
 {
@@ -464,7 +439,7 @@ static int sync_frame(struct seglog_journal *journal, struct seglog_frame *frame
 
     journal->synced_number++;
     journal->retiring = journal->retiring && !retires;
-    pace(journal, frame, begin_us, end_us);
+    seglog_pace_synced(journal, frame, open_frame(journal), begin_us, end_us);
 
     if (frame->append_count > 0 && !journal->has_entries) {
         journal->has_entries = true;

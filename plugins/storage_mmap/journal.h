@@ -4,7 +4,8 @@
  * With the policy `commit`, a small append is written to its segment, and copied into the open
  * frame as an "entry". One task writes and syncs frames, which moves the durable ends. The segments
  * are synced in the background. After a crash, the start writes the entries back into the segments
- * before any recovery. Any other append is "direct": it waits for a sync of its own segment.
+ * before any recovery. Any other append is "direct": it waits for a sync of its own segment. So do
+ * small ones while the bandwidth of the disk is the limit (journal_pace.c).
  *
  * Invariants:
  *
@@ -106,6 +107,20 @@ struct seglog_unreplayed {
     char name[]; /* of its folder */
 };
 
+/* What journal_pace.c knows of the disk and the writers. */
+struct seglog_pace {
+    uint64_t next_us;    /* the earliest time for the next frame, */
+    uint32_t wanted_len; /* unless it has this length; 0: none */
+    int64_t used_us;     /* earlier frames have used the intervals up to this time; 0: none has */
+    uint32_t misses;     /* consecutive pauses that have ended without wanted_len */
+    uint32_t skips;      /* frames before the next such pause */
+    uint64_t round_trip_us; /* 0: not measured yet */
+
+    /* These need no lock. */
+    _Atomic uint32_t round_trip_bytes; /* what the disk writes in that time */
+    _Atomic int64_t waiting_bytes;     /* the sum of those of the partitions */
+};
+
 enum seglog_journal_state {
     SEGLOG_JOURNAL_ABSENT,  /* there are no files; the first frame creates them */
     SEGLOG_JOURNAL_ACTIVE,  /* the files take frames */
@@ -127,8 +142,7 @@ struct seglog_journal {
     struct seglog_frame frames[2]; /* frames[serial % 2] is open; the task has the other one */
     uint64_t serial;
     bool in_flight;   /* the slots of the other frame can still be cancelled */
-    uint64_t next_us; /* the earliest time for the next frame */
-    int64_t used_us;  /* earlier frames have used the intervals up to this time; 0: none has */
+    struct seglog_pace pace;
     uint64_t synced_number; /* of the last synced frame */
     struct list unreplayed;
     bool busy;    /* the task is posted, armed or running */
@@ -176,6 +190,20 @@ bool seglog_journal_add(struct sti_storage_partition *part, uint32_t pos,
  * that waited for a frame become direct.
  * @locks part->write_mu held; the sync job is paused */
 void seglog_journal_cancel(struct sti_storage_partition *part);
+
+/* ---- journal_pace.c */
+/* Update the bytes that wait for a sync, after an append, a sync or a close. @locks part->mu held */
+void seglog_pace_count_waiting(struct sti_storage_partition *part);
+/* Decide about a small append that was just published and counted.
+ * @return false if it should be direct, because the disk is busy
+ * @locks part->mu held */
+bool seglog_pace_is_worth_two_writes(struct sti_storage_partition *part);
+/* Take note of a frame that was written between these times, and set the time of the open one.
+ * @locks journal->mu held */
+void seglog_pace_synced(struct seglog_journal *journal, const struct seglog_frame *synced,
+                        const struct seglog_frame *open, uint64_t begin_us, uint64_t end_us);
+/* True if the open frame need not wait for next_us. */
+bool seglog_pace_has_enough(const struct seglog_pace *pace, const struct seglog_frame *open);
 
 /* ---- journal_file.c. @thread the task, or the start */
 /* Create both files, with an empty first frame. @return 0 or an errno */

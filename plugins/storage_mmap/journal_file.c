@@ -16,8 +16,9 @@
 
 enum {
     FRAME_BYTES_MIN = 16 << 10, /* the first allocation */
-    PAD_BYTES = 256 << 10,
-    PADDED_FRAME_MAX = 32 << 10 /* larger frames use up the padding too soon */
+    PAD_BYTES_MIN = 256 << 10,
+    PAD_BYTES_MAX = 1 << 20,
+    PAD_FRAMES = 8 /* fewer frames would not be worth their padding */
 };
 
 /* ---- frames in memory ---------------------------------------------------------------------- */
@@ -79,12 +80,20 @@ static uint32_t seal(const struct seglog_journal *journal, struct seglog_frame *
 
 /* ---- writing ------------------------------------------------------------------------------- */
 
-/* Write zeros at the end of a file. A small file gets few. @return 0 or an errno */
-static int pad(struct seglog_journal_file *file)
+/* Write zeros at the end of a file, for more frames of this length. A small file gets few.
+ * @return 0 or an errno */
+static int pad(const struct seglog_store *store, struct seglog_journal_file *file,
+               uint32_t frame_len)
 {
-    static _Alignas(SEGLOG_FRAME_ALIGN) uint8_t zeros[PAD_BYTES]; /* const would store them */
+    static _Alignas(SEGLOG_FRAME_ALIGN) uint8_t zeros[PAD_BYTES_MAX]; /* const would store them */
 
-    size_t len = (size_t)MIN(file->size, (uint64_t)PAD_BYTES);
+    /* An interval shall spare a memory card, and its writers are in no hurry. */
+    uint64_t wanted = MAX((uint64_t)frame_len * PAD_FRAMES, (uint64_t)PAD_BYTES_MIN);
+    if (wanted > (store->conf->journal_interval_ms > 0 ? PAD_BYTES_MIN : PAD_BYTES_MAX)) {
+        return 0;
+    }
+
+    size_t len = (size_t)MIN(file->size, wanted);
     int rc = seglog_pwrite(file->fd, zeros, len, file->size);
     file->size += len;
     return rc;
@@ -109,8 +118,8 @@ int seglog_journal_write(struct seglog_journal *journal, struct seglog_frame *fr
     file->end += len;
     if (rc == 0 && file->end > file->size) {
         file->size = file->end;
-        if (frame->append_count > 0 && len <= PADDED_FRAME_MAX) {
-            rc = pad(file);
+        if (frame->append_count > 0) {
+            rc = pad(store, file, len);
         }
     }
     if (rc != 0) {

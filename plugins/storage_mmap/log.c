@@ -647,9 +647,10 @@ static void commit_run(struct sti_storage_partition *part, const struct sti_stor
         return;
     }
 
+    seglog_pace_count_waiting(part);
     bool keeps_errors = seg->file != NULL || seg->anchor != NULL;
     bool may_journal = is_small && (op->flags & STI_APPEND_MAY_JOURNAL) != 0 && keeps_errors &&
-                       atomic_load(&part->member.ready);
+                       atomic_load(&part->member.ready) && seglog_pace_is_worth_two_writes(part);
 
     uint32_t len = (uint32_t)run->len;
     if (!may_journal ||

@@ -337,6 +337,8 @@ struct seglog_member {
     _Atomic bool has_entries;  /* the journal may have entries that count */
     bool unsettled;            /* seglog_token_settle is due */
     bool must_revoke;          /* the entries may differ from the log, so appends must wait */
+    uint32_t waiting_bytes;    /* of the active segment, that are not durable (journal_pace.c) */
+    uint32_t busy_bytes;       /* their decaying maximum while the disk was busy */
 };
 
 struct sti_storage_partition {

@@ -346,6 +346,86 @@ static void test_a_small_append_behind_a_large_one_awaits_both_syncs(void **stat
     assert_int_equal(segment_syncs(), 1);
 }
 
+static struct seglog_pace *pace(void)
+{
+    return &((struct seglog_store *)fx.self)->journal->pace;
+}
+
+/* Append more bytes than make a disk busy by the least estimate, while a frame is being synced. */
+static void append_a_backlog(int i)
+{
+    enum { SMALL = SEGLOG_SMALL_APPEND_MAX / 2, BACKLOG = 768 << 10 };
+
+    block("journal.sync");
+    append(i, 0);
+    AWAIT(hits == 1);
+
+    atomic_store(&pace()->round_trip_bytes, 0);
+    for (int size = 0; size < BACKLOG; size += SMALL) {
+        assert_int_equal(fixture_append(&fx, parts[i], state_of(i).written_end, 1, SMALL, 1, 1),
+                         STI_OK);
+    }
+}
+
+static void test_a_backlog_is_written_once_and_light_appends_return(void **state)
+{
+    (void)state;
+
+    fx.settings.segment_bytes = 4 << 20;
+    begin();
+    append_a_backlog(0);
+
+    /* The segment acknowledges all, although no frame has. Another partition stays in the journal. */
+    await_synced(0);
+    append(1, 0);
+    blocking = NULL;
+    await_synced(1);
+    assert_int_equal(parts[1]->direct_end, 0);
+    assert_true(size_of(journal) < 1 << 20 && size_of(second) == 0);
+
+    commit(0, 40, 0);
+    uint64_t before = segment_syncs();
+    commit(0, COUNT, 0);
+    assert_int_equal(segment_syncs(), before);
+    AWAIT(atomic_load(&pace()->waiting_bytes) == 0);
+
+    int64_t end = state_of(0).written_end;
+    crash();
+    fixture_start(&fx);
+    expect(0, end, 0);
+}
+
+static void test_a_backlog_waits_for_the_interval(void **state)
+{
+    (void)state;
+
+    fixture_option(&fx, "journal_interval_ms", 1);
+    fixture_option(&fx, "journal_bytes_max", 8 << 20);
+    fx.settings.segment_bytes = 4 << 20;
+    begin();
+    append_a_backlog(0);
+    blocking = NULL;
+
+    await_synced(0);
+    assert_int_equal(segment_syncs(), 0);
+}
+
+static void test_a_closed_partition_keeps_no_disk_busy(void **state)
+{
+    (void)state;
+
+    begin();
+    block("journal.sync");
+    append(0, 0);
+    AWAIT(hits == 1);
+    assert_int_equal(atomic_load(&pace()->waiting_bytes), BATCH);
+
+    failing = "flush.before_sync";
+    assert_int_not_equal(fx.api->close(parts[0], NULL), STI_OK);
+    parts[0] = NULL;
+    assert_int_equal(atomic_load(&pace()->waiting_bytes), 0);
+}
+
 static uint32_t written_behind(int i)
 {
     pthread_mutex_lock(&parts[i]->mu);
@@ -453,7 +533,7 @@ static void test_saved_syncs_need_no_wait_until_they_are_used(void **state)
     assert_true(sti_now_us(host) - begin_us < INTERVAL_MS * 1000);
 
     pthread_mutex_lock(&shared->mu);
-    uint64_t next_us = shared->next_us;
+    uint64_t next_us = shared->pace.next_us;
     pthread_mutex_unlock(&shared->mu);
     assert_true(next_us >= begin_us + INTERVAL_MS * 1000);
 }
@@ -904,6 +984,9 @@ int main(void)
         CASE(test_a_frame_whose_sync_failed_acknowledges_nothing, NULL),
         CASE(test_a_sync_does_not_cover_an_append_during_it, NULL),
         CASE(test_a_small_append_behind_a_large_one_awaits_both_syncs, NULL),
+        CASE(test_a_backlog_is_written_once_and_light_appends_return, NULL),
+        CASE(test_a_backlog_waits_for_the_interval, NULL),
+        CASE(test_a_closed_partition_keeps_no_disk_busy, NULL),
         CASE(test_journaled_appends_are_written_behind, NULL),
         CASE(test_a_frame_acknowledges_nothing_that_was_truncated, NULL),
         CASE(test_a_kill_may_undo_a_truncation_but_leaves_no_gap, NULL),
