@@ -231,6 +231,12 @@ A star means that Kafka was still compiling its code. `bench/queues.py build --w
 """
 # Entry of report.py in the results: title, script, and what all its loads have in common.
 SERVICES = {
+    "disks": (
+        "A cloud disk",
+        "disks.py",
+        "One node writes to a simulated volume with a latency of 1 ms, 125 MB/s and 3,000 IOPS. A load names its batch\n"
+        "size, and the batches in flight for each partition. A figure is a median of 3 rounds.",
+    ),
     "http": (
         "Records over HTTP",
         "http_posts.py",

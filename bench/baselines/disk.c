@@ -2,11 +2,13 @@
  *
  *     raw_disk sync FOLDER COUNT SIZE     {"sync_p50_us":N,"sync_p99_us":N,"write_sync_p50_us":N,
  *                                          "mb_per_s":N}
+ *     raw_disk overwrite FOLDER COUNT SIZE  the same
  *     raw_disk read FILE...               {"bytes":N,"seconds":S,"mb_per_s":N,"cached_pct":N}
  *     raw_disk drop FILE...               {"bytes":N,"cached_pct":N}
  *     raw_disk cached FILE...             {"bytes":N,"cached_pct":N}
  *
- * `sync` appends SIZE bytes to preallocated space and calls fdatasync, COUNT times.
+ * `sync` appends SIZE bytes to preallocated space and calls fdatasync, COUNT times. `overwrite`
+ * has written and synced that space before, so that the file system has nothing else to store.
  *
  * `drop` syncs the files and evicts them from the page cache with POSIX_FADV_DONTNEED, which needs
  * no privilege but does not evict mapped pages. `cached_pct` is the part that remains cached.
@@ -24,9 +26,9 @@
 
 enum { BLOCK = 1 << 20, COUNT_MAX = 1000000, WRITE_MAX = 16 << 20 };
 
-static const char usage[] = "raw_disk sync FOLDER COUNT SIZE | read|drop|cached FILE...";
+static const char usage[] = "raw_disk sync|overwrite FOLDER COUNT SIZE | read|drop|cached FILE...";
 
-static void sync_run(const char *folder, size_t count, size_t size)
+static void sync_run(const char *folder, size_t count, size_t size, bool overwrites)
 {
     int fd = raw_temporary(folder);
     double *sync = calloc(count, sizeof *sync), *both = calloc(count, sizeof *both);
@@ -38,6 +40,12 @@ static void sync_run(const char *folder, size_t count, size_t size)
 
     /* Ignore a failure to preallocate: the write then allocates the space. */
     (void)fallocate(fd, FALLOC_FL_KEEP_SIZE, 0, (off_t)(count * size));
+
+    for (size_t i = 0; overwrites && i < count; i++) {
+        if (write(fd, data, size) != (ssize_t)size || (i + 1 == count && fsync(fd) != 0)) {
+            raw_die("write");
+        }
+    }
 
     double first = raw_now_s();
     for (size_t i = 0; i < count; i++) {
@@ -114,9 +122,10 @@ int main(int argc, char **argv)
     size_t bytes = 0, all_cached = 0;
     double seconds = 0;
 
-    if (argc == 5 && strcmp(argv[1], "sync") == 0) {
+    bool overwrites = argc == 5 && strcmp(argv[1], "overwrite") == 0;
+    if (overwrites || (argc == 5 && strcmp(argv[1], "sync") == 0)) {
         sync_run(argv[2], (size_t)raw_number(argv[3], COUNT_MAX, usage),
-                 (size_t)raw_number(argv[4], WRITE_MAX, usage));
+                 (size_t)raw_number(argv[4], WRITE_MAX, usage), overwrites);
         return EXIT_SUCCESS;
     }
 
