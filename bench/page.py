@@ -229,7 +229,7 @@ A star means that Kafka was still compiling its code. `bench/queues.py build --w
 {when:.10}, at commit {commit}.
 
 """
-# Entry of report.py in the results: title, script, and what all its loads have in common.
+# The entries of report.py that the page shows: title, script, and what all its loads have in common. RESULTS.md has all.
 SERVICES = {
     "disks": (
         "A cloud disk",
@@ -241,21 +241,6 @@ SERVICES = {
         "Records over HTTP",
         "http_posts.py",
         "wrk posts single records of 100 B. The bare server stores nothing. A figure is a median of 3 rounds.",
-    ),
-    "http_reads": (
-        "Reads over HTTP",
-        "http_reads.py --beside OLD",
-        "Orders have about 100 B of JSON. OLD is a build without cursors. A figure is a median of 7 rounds.",
-    ),
-    "http_streams": (
-        "Event streams over HTTP",
-        "http_streams.py",
-        "Records have 100 B, in 12 partitions. The bare server only copies bytes. A figure is a median of 3 rounds.",
-    ),
-    "http_forwarder": (
-        "Records to a URL or a command",
-        "http_forwarder.py",
-        "Orders have 200 B, in 12 partitions. The receiver is a bare server. A figure is a median of 3 rounds.",
     ),
     "schemas": (
         "The schema registry",
