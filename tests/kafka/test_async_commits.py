@@ -2,6 +2,7 @@
 """Commits that a consumer sends without waiting share syncs, and each has the result that it would have alone."""
 
 import threading
+import time
 
 from offsets_case import OffsetsCase, harness, kafka_wire
 
@@ -31,8 +32,8 @@ def first_row(response):
 
 
 class AsyncCommits(OffsetsCase):
-    def begin(self, *sets):
-        self.start(*sets, t=2)
+    def begin(self, *sets, broker=b""):
+        self.start(*sets, broker=broker, t=2)
         self.assertEqual(self.commit(("t", 0, 0)), [Error.NONE])
 
     def send_all(self, frames):
@@ -87,21 +88,20 @@ class AsyncCommits(OffsetsCase):
 
     def test_large_ones_are_not_refused_for_their_sum(self):
         self.begin("plugins.transport_kafka.requests_per_connection_max=4096")
-        rows = self.send_all([commit_frame(self.wire, offset, metadata="x" * 4096) for offset in range(3000)])
+        rows = self.send_all([commit_frame(self.wire, offset, metadata="x" * 4096) for offset in range(10000)])
 
         self.assertEqual({row["error_code"] for row in rows}, {Error.NONE})
-        self.assertEqual(self.offsets(), {("t", 0): 2999})
+        self.assertEqual(self.offsets(), {("t", 0): 9999})
 
-    def test_a_throttled_one_keeps_its_place(self):
-        self.begin("broker.quota_window_ms=10")
-        self.cli_admin("quota", "set", "--for-client-id", "*", "producer_byte_rate=100K")
-        frames = [commit_frame(self.wire, offset, metadata="x" * 500) for offset in range(400)]
-        self.wire.socket.sendall(b"".join(frames))
-        responses = [self.wire.receive() for _ in frames]
+    def test_each_counts_for_the_quota_and_a_refused_one_keeps_its_place(self):
+        self.begin(broker=b'quotas: ( { client_id = "limited"; requests_per_s = 100; } );')
+        self.wire.client_id = "limited"
+        began = time.monotonic()
+        rows = self.send_all([commit_frame(self.wire, offset) for offset in range(300)])
 
-        self.assertEqual({first_row(response)["error_code"] for response in responses}, {Error.NONE})
-        self.assertTrue(any(response["throttle_time_ms"] for response in responses))
-        self.assertEqual(self.offsets(), {("t", 0): 399})
+        self.assertGreater(time.monotonic() - began, 1.5)  # the first second's requests need no wait
+        self.assertEqual({row["error_code"] for row in rows}, {Error.NONE})
+        self.assertEqual(self.offsets(), {("t", 0): 299})
 
     def test_a_close_ends_those_that_wait(self):
         self.begin("broker.quota_window_ms=10")

@@ -18,9 +18,10 @@ def settled(call, code=lambda answer: answer["error_code"]):
 class OffsetsCase(harness.TestCase):
     credentials = ()
 
-    def start(self, *sets, plugins=b"", **topics):
+    def start(self, *sets, plugins=b"", broker=b"", **topics):
+        text = harness.read(harness.CONFIG).replace(b"plugins: {", b"plugins: { " + plugins)
         with open(self.path("node.cfg"), "wb") as file:
-            file.write(harness.read(harness.CONFIG).replace(b"plugins: {", b"plugins: { " + plugins))
+            file.write(text.replace(b"broker: {", b"broker: { " + broker))
         self.host = self.node(
             sets=[
                 "broker.offsets_partitions=1",

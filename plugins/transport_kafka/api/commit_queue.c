@@ -14,6 +14,8 @@
 
 #include <string.h>
 
+#include "metadata_view.h"
+
 /* The broker limits the bytes of one call. A shared call stays far below that limit. */
 enum { ROWS_MAX = 4096, METADATA_BYTES_MAX = 1 << 20 };
 
@@ -43,7 +45,8 @@ static bool is_same_committer(const struct sti_group_call *a, const struct sti_g
            is_same_text(a->request->client_id, b->request->client_id);
 }
 
-/* Count the requests that can share the leader's call, including the leader.
+/* Count the requests that can share the leader's call, including the leader. Each of the others
+ * takes its part of the quota of requests here.
  * @param row_count  out: their partitions */
 static uint32_t count_sharing(const struct kafka_commit *leader, uint32_t *row_count)
 {
@@ -58,7 +61,8 @@ static uint32_t count_sharing(const struct kafka_commit *leader, uint32_t *row_c
         }
 
         bool fits = *row_count + call->row_count <= ROWS_MAX && bytes <= METADATA_BYTES_MAX;
-        if (count > 0 && !(fits && is_same_committer(&leader->own.call, call))) {
+        if (count > 0 && !(fits && is_same_committer(&leader->own.call, call) &&
+                           kafka_take_request_quota(commit->request))) {
             break;
         }
 

@@ -170,9 +170,8 @@ void kafka_snapshot_take(struct kafka_snapshot *snapshot,
 /* Only the status matters. A call that ends here counts for no quota. */
 static bool on_probe_begin(struct sti_topology *call, const struct sti_topology_cluster *cluster)
 {
-    (void)call;
     (void)cluster;
-    return false;
+    return *(const bool *)call->user;
 }
 
 static void on_probe_done(struct sti_topology *call)
@@ -180,17 +179,30 @@ static void on_probe_done(struct sti_topology *call)
     (void)call;
 }
 
-bool kafka_metadata_is_stale(struct kafka_request *request, struct sti_err *err)
+/* Make a call without topics, which ends before it returns. @return its status */
+static int probe(struct kafka_request *request, uint32_t flags, bool counts, struct sti_err *err)
 {
-    /* A call without topics ends before it returns. */
     struct sti_topology call = {.struct_size = sizeof call,
                                 .request = &request->context,
+                                .flags = flags,
                                 .begin = on_probe_begin,
-                                .done = on_probe_done};
+                                .done = on_probe_done,
+                                .user = &counts};
     int rc = kafka_broker(request)->metadata(kafka_broker_self(request), &call, &call.err);
 
     *err = call.err;
-    return (rc == STI_OK ? call.status : rc) == STI_E_UNAVAILABLE;
+    return rc == STI_OK ? call.status : rc;
+}
+
+bool kafka_metadata_is_stale(struct kafka_request *request, struct sti_err *err)
+{
+    return probe(request, 0, /* counts */ false, err) == STI_E_UNAVAILABLE;
+}
+
+bool kafka_take_request_quota(struct kafka_request *request)
+{
+    struct sti_err err;
+    return probe(request, STI_TOPOLOGY_ANY_FRESHNESS, /* counts */ true, &err) == STI_OK;
 }
 
 void kafka_snapshot_select(struct kafka_snapshot *snapshot, const char *topic,

@@ -55,6 +55,10 @@ void kafka_snapshot_take(struct kafka_snapshot *snapshot,
 /* True if clients should ask another node for leaders and coordinators; `err` then says why. */
 bool kafka_metadata_is_stale(struct kafka_request *request, struct sti_err *err);
 
+/* Count a request that makes no call of its own for the quota requests_per_s.
+ * @return false if the broker would refuse a call now */
+bool kafka_take_request_quota(struct kafka_request *request);
+
 /* Set `selected` of some partitions; unknown ones are ignored. Only with STI_TOPOLOGY_ALL, where
  * the topics are sorted by name. */
 void kafka_snapshot_select(struct kafka_snapshot *snapshot, const char *topic,
