@@ -114,6 +114,7 @@ struct seglog_pace {
     int64_t used_us;     /* earlier frames have used the intervals up to this time; 0: none has */
     uint32_t misses;     /* consecutive pauses that have ended without wanted_len */
     uint32_t skips;      /* frames before the next such pause */
+    uint64_t synced_us;  /* the end of the last frame. Only the task changes this and the next */
     uint64_t round_trip_us; /* 0: not measured yet */
 
     /* These need no lock. */

@@ -82,14 +82,16 @@ static uint32_t seal(const struct seglog_journal *journal, struct seglog_frame *
 
 /* Write zeros at the end of a file, for more frames of this length. A small file gets few.
  * @return 0 or an errno */
-static int pad(const struct seglog_store *store, struct seglog_journal_file *file,
-               uint32_t frame_len)
+static int pad(const struct seglog_pace *pace, struct seglog_journal_file *file, uint32_t frame_len,
+               uint64_t begin_us)
 {
     static _Alignas(SEGLOG_FRAME_ALIGN) uint8_t zeros[PAD_BYTES_MAX]; /* const would store them */
 
-    /* An interval shall spare a memory card, and its writers are in no hurry. */
+    /* Larger frames use up their padding soon. That pays only while they follow each other at once,
+     * which also fills the file, so that its blocks are used again. */
+    bool is_hurried = begin_us < pace->synced_us + pace->round_trip_us;
     uint64_t wanted = MAX((uint64_t)frame_len * PAD_FRAMES, (uint64_t)PAD_BYTES_MIN);
-    if (wanted > (store->conf->journal_interval_ms > 0 ? PAD_BYTES_MIN : PAD_BYTES_MAX)) {
+    if (wanted > (is_hurried ? PAD_BYTES_MAX : PAD_BYTES_MIN)) {
         return 0;
     }
 
@@ -119,7 +121,7 @@ int seglog_journal_write(struct seglog_journal *journal, struct seglog_frame *fr
     if (rc == 0 && file->end > file->size) {
         file->size = file->end;
         if (frame->append_count > 0) {
-            rc = pad(store, file, len);
+            rc = pad(&journal->pace, file, len, begin_us);
         }
     }
     if (rc != 0) {

@@ -254,6 +254,7 @@ void seglog_member_truncated(struct sti_storage_partition *part)
     part->direct_end = MIN(part->direct_end, end);
     part->notified_end = MIN(part->notified_end, end);
     member->ahead = (struct seglog_range){0};
+    seglog_pace_count_waiting(part);
 
     /* A pin at offset 0 would look like none. The next sync releases it all the same. */
     for (int file = 0; file < 2; file++) {

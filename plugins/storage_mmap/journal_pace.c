@@ -24,7 +24,8 @@ enum {
     GATHER_US_MIN = 100,   /* a shorter pause is not worth a timer */
     GATHER_US_MAX = 2000,
     SHORT_DIVISOR = 8, /* the other pauses take this part of a sync */
-    MISSES_MAX = 8
+    MISSES_MAX = 8,
+    BUSY_US = 1000000 /* a partition remembers a busy disk for this long */
 };
 
 static uint32_t round_trip_bytes(const struct seglog_pace *pace)
@@ -39,7 +40,7 @@ void seglog_pace_count_waiting(struct sti_storage_partition *part)
     STI_ASSERT_LOCKED(&part->mu);
     uint32_t bytes = 0;
 
-    if (part->settings.flush_policy == STI_FLUSH_COMMIT && !part->closing) {
+    if (part->settings.flush_policy == STI_FLUSH_COMMIT && !part->closing && !part->poisoned) {
         const struct seglog_segment *seg = seglog_segment_active(part);
         bytes = seg->size - MIN(seg->size, MAX(seg->synced_size, seg->journaled_size));
     }
@@ -62,9 +63,15 @@ bool seglog_pace_is_worth_two_writes(struct sti_storage_partition *part)
         part->store->conf->journal_interval_ms == 0 &&
         atomic_load(&pace->waiting_bytes) > (int64_t)BUSY_ROUND_TRIPS * round_trip_bytes(pace);
 
-    /* A maximum keeps the partition from changing sides after each sync. */
-    member->busy_bytes -= member->busy_bytes / DECAY;
-    member->busy_bytes = MAX(member->busy_bytes, is_busy ? member->waiting_bytes : 0);
+    if (!is_busy && member->busy_bytes == 0) {
+        return true;
+    }
+
+    /* A maximum keeps the partition from changing sides after each sync. It ends with the burst. */
+    uint64_t now_us = sti_now_us(part->store->host);
+    uint32_t kept = now_us < member->busy_until_us ? member->busy_bytes : 0;
+    member->busy_bytes = MAX(kept - kept / DECAY, is_busy ? member->waiting_bytes : 0);
+    member->busy_until_us = is_busy ? now_us + BUSY_US : member->busy_until_us;
     return member->busy_bytes <= OWN_SYNC_BYTES;
 }
 
@@ -141,6 +148,7 @@ void seglog_pace_synced(struct seglog_journal *journal, const struct seglog_fram
 {
     STI_ASSERT_LOCKED(&journal->mu);
 
+    journal->pace.synced_us = end_us;
     measure_disk(&journal->pace, synced->len, end_us - begin_us);
     keep_interval(&journal->pace, journal->store, begin_us);
     gather(&journal->pace, synced, open, end_us - begin_us, end_us);

@@ -86,6 +86,7 @@ void seglog_poison(struct sti_storage_partition *part, const struct sti_err *err
     pthread_mutex_lock(&part->mu);
     bool first = !part->poisoned;
     part->poisoned = true;
+    seglog_pace_count_waiting(part);
     pthread_mutex_unlock(&part->mu);
 
     if (!first) {

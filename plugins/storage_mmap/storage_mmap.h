@@ -339,6 +339,7 @@ struct seglog_member {
     bool must_revoke;          /* the entries may differ from the log, so appends must wait */
     uint32_t waiting_bytes;    /* of the active segment, that are not durable (journal_pace.c) */
     uint32_t busy_bytes;       /* their decaying maximum while the disk was busy */
+    uint64_t busy_until_us;    /* when that expires */
 };
 
 struct sti_storage_partition {

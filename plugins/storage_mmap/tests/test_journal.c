@@ -383,7 +383,11 @@ static void test_a_backlog_is_written_once_and_light_appends_return(void **state
     assert_int_equal(parts[1]->direct_end, 0);
     assert_true(size_of(journal) < 1 << 20 && size_of(second) == 0);
 
-    commit(0, 40, 0);
+    pthread_mutex_lock(&parts[0]->mu);
+    assert_true(parts[0]->member.busy_until_us > 0);
+    parts[0]->member.busy_until_us = 0; /* as a second later */
+    pthread_mutex_unlock(&parts[0]->mu);
+
     uint64_t before = segment_syncs();
     commit(0, COUNT, 0);
     assert_int_equal(segment_syncs(), before);
@@ -408,6 +412,27 @@ static void test_a_backlog_waits_for_the_interval(void **state)
 
     await_synced(0);
     assert_int_equal(segment_syncs(), 0);
+}
+
+static void test_rare_larger_frames_get_no_padding(void **state)
+{
+    enum { PAYLOAD_BYTES = 60000, FRAMES = 3 };
+    (void)state;
+
+    fx.settings.segment_bytes = 1 << 20;
+    fixture_start(&fx);
+    assert_int_equal(open_part(0, STI_STORAGE_CREATE), STI_OK);
+    AWAIT(frames() > 0);
+
+    for (int i = 0; i < FRAMES; i++) {
+        pthread_mutex_lock(&parts[0]->store->journal->mu);
+        pace()->synced_us = 0; /* long ago */
+        pthread_mutex_unlock(&parts[0]->store->journal->mu);
+
+        assert_int_equal(fixture_append(&fx, parts[0], i, 1, PAYLOAD_BYTES, 1, 1), STI_OK);
+        await_synced(0);
+    }
+    assert_true(size_of(journal) <= (FRAMES + 1) * (off_t)SEGLOG_SMALL_APPEND_MAX);
 }
 
 static void test_a_closed_partition_keeps_no_disk_busy(void **state)
@@ -986,6 +1011,7 @@ int main(void)
         CASE(test_a_small_append_behind_a_large_one_awaits_both_syncs, NULL),
         CASE(test_a_backlog_is_written_once_and_light_appends_return, NULL),
         CASE(test_a_backlog_waits_for_the_interval, NULL),
+        CASE(test_rare_larger_frames_get_no_padding, NULL),
         CASE(test_a_closed_partition_keeps_no_disk_busy, NULL),
         CASE(test_journaled_appends_are_written_behind, NULL),
         CASE(test_a_frame_acknowledges_nothing_that_was_truncated, NULL),
