@@ -55,6 +55,8 @@ def mounted(folder: str, file_system: str, volume: Volume) -> Iterator[Mounted]:
         process = harness.spawn(["nice", "-n", measure.PRIORITY, program, image, *dataclasses.astuple(volume)])
         stack.callback(measure.end, process)
         harness.until("the cloud disk starts", lambda: image.stat().st_size or process.poll() is not None)
+        if process.poll() is not None:
+            raise measure.Failure(f"{program} has ended with {process.returncode}")
         stack.callback(subprocess.run, ["umount", "--lazy", image], check=False)
 
         device = measure.run(["losetup", "--find", "--show", "--direct-io=on", image]).decode().strip()

@@ -15,6 +15,7 @@ import os
 import statistics
 import sys
 import tempfile
+import time
 from collections.abc import Callable
 
 import measure  # first: it sets the path
@@ -48,8 +49,13 @@ class Written:
 
 
 def counted(disk: cloud_disk.Mounted, load: Callable[[], dict[str, float]]) -> Written:
-    before, result, after = disk.written(), load(), disk.written()
-    stored, seconds = result["records"] * SIZE, result["seconds"]
+    """The time and the bytes include what the load has left in the page cache."""
+    before, result = disk.written(), load()
+    began = time.monotonic()
+    measure.run(["sync", "--file-system", disk.path])
+
+    after, seconds = disk.written(), result["seconds"] + time.monotonic() - began
+    stored = result["records"] * SIZE
     return Written(stored / seconds / 1e6, (after[0] - before[0]) / seconds, (after[1] - before[1]) / stored)
 
 
@@ -64,15 +70,9 @@ def replay(disk: cloud_disk.Mounted, servers: peers.StreamIt, load: Replay) -> W
 
 def light_load(disk: cloud_disk.Mounted, servers: peers.StreamIt) -> Written:
     with capacity.new_topic(servers, dataclasses.replace(ONE, partitions=LIGHT_PARTITIONS)) as topic:
-
-        def send() -> dict[str, float]:
-            records = 2 * SECONDS * LIGHT_RATE
-            arguments = [servers.bootstrap, topic, LIGHT_PARTITIONS, records, SIZE, "all", LIGHT_RATE, 1]
-            result: dict[str, float] = measure.raw("raw_kafka", "produce", *arguments)
-            measure.run(["sync", "--file-system", disk.path])  # the segments have their copy only then
-            return result
-
-        return counted(disk, send)
+        records = 2 * SECONDS * LIGHT_RATE
+        arguments = [servers.bootstrap, topic, LIGHT_PARTITIONS, records, SIZE, "all", LIGHT_RATE, 1]
+        return counted(disk, lambda: measure.raw("raw_kafka", "produce", *arguments))
 
 
 def one_round(disk: cloud_disk.Mounted, volume: cloud_disk.Volume, daemon: str | None) -> dict[str, float]:

@@ -52,7 +52,7 @@ struct connection {
     uint64_t started, answered; /* requests */
     uint64_t sent_bytes;
 
-    uint8_t input[16 << 10]; /* holds IN_FLIGHT_MAX responses */
+    uint8_t input[32 << 10]; /* holds IN_FLIGHT_MAX responses */
     size_t input_len;
 };
 
