@@ -255,7 +255,7 @@ const struct advice advice[] = {
      "GROUP`. `streamit group discard` gives them up."},
     {"records_dropped", false,
      "A rejected record is dropped if its partition has 50,000 failed ones, or memory is short. "
-     "With broker.queue_keep_failed = false, or below feature level 8, no failed record is kept.",
+     "With broker.queue_keep_failed = false, no failed record is kept.",
      "Create a topic, and run `streamit group alter GROUP --config "
      "errors.deadletterqueue.topic.name=TOPIC`. The log event queue_records_dropped says where "
      "records were dropped; their topic keeps them until its retention ends."},

@@ -308,11 +308,10 @@ void console_topics(struct console_query *q)
         json_t *others = console_number(q, "sizes", 0) != 0 ? json_object() : NULL;
         bool throttled = others != NULL && !totals_add(q, rows, others);
         bool offers_deletion = others != NULL && topics.may_delete;
-        console_finish(q, json_pack("{s:I,s:I,s:o,s:o*,s:o*,s:o*,s:s*,s:o*}", "count", topics.count,
+        console_finish(q, json_pack("{s:I,s:I,s:o,s:o*,s:o*,s:o*,s:o*}", "count", topics.count,
                                     "found", topics.found, "topics", rows, "other_leaders", others,
                                     "throttled", throttled ? json_true() : NULL, "may_delete",
-                                    offers_deletion ? json_true() : NULL, "match", pattern, "ids",
-                                    topics.ids));
+                                    offers_deletion ? json_true() : NULL, "ids", topics.ids));
     } else {
         json_decref(topics.ids);
         json_decref(rows);

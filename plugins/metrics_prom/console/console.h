@@ -41,8 +41,7 @@
  *     session  topic, group               the caller, and its rights on these and on the cluster
  *     access                              nothing; an error without DESCRIBE of the cluster
  *
- * A result repeats `match`, because the page of version 0.6 refuses one that does not. It
- * also says which of the matches the caller may delete.
+ * With `match`, a result also says which of the matches the caller may delete.
  *
  * An action is a query that changes something; actions.c lists them with their arguments.
  *

@@ -108,9 +108,9 @@ static void on_groups(struct sti_group_call *call)
     }
 
     const char *incomplete = call->err.msg[0] != '\0' ? call->err.msg : NULL;
-    json_t *out = json_pack("{s:I,s:o,s:o,s:o,s:i,s:s*,s:s*,s:o}", "count", found, "groups", rows,
-                            "lag", lag, "queues", queues, "next_node", call->leader_hint,
-                            "incomplete", incomplete, "match", pattern, "deletable", deletable);
+    json_t *out = json_pack("{s:I,s:o,s:o,s:o,s:i,s:s*,s:o}", "count", found, "groups", rows, "lag",
+                            lag, "queues", queues, "next_node", call->leader_hint, "incomplete",
+                            incomplete, "deletable", deletable);
     free(call);
     console_finish(q, out);
 }

@@ -26,9 +26,6 @@ export async function persist(request) {
 // The query `records` or `record` with decoding; see records.c. Each row gets `decoded`: its key and its value.
 export async function askDecoded(what, args, signal) {
   const answer = await ask(what, {...args, decode: 1}, signal);
-
-  // A node of version 0.6 ignores the filter.
-  if (!answer.decoded) throw new Error('its leader must be upgraded before it can decode or filter records');
   if (!args.lines) answer.records.forEach(row => { row.decoded = row.slice(4).map(partOf); });
   return answer;
 }

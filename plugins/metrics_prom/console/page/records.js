@@ -9,12 +9,6 @@ const PAGE = 50 /* records */, REQUESTS = 4 /* at a time */, SEARCH_MS = 60000 /
 const retriesOf = ({status, message}) => status !== 503 ? 0 : /over (its|the) quota/.test(message) ? 60 : 5;
 const EXPORT_MAX = 100e6; // characters
 
-// One step of a search; see records.c. A node of version 0.6 ignores `since` and `until`.
-async function askRecords(args, signal) {
-  const answer = await ask('records', args, signal), {since, until} = args;
-  return {...answer, records: answer.records.filter(([, ms]) => ms >= (since ?? ms) && ms < (until ?? Infinity))};
-}
-
 // A search in ranges {id, low, high} of partitions. A range with a `time` begins at its first record from then on.
 // Timestamps can be out of order, so `since` and `until` only select records, and do not end a range.
 class Search {
@@ -49,7 +43,7 @@ class Search {
   async request(args, signal) {
     if (args.filter || args.lines) return (await loadModule('decoded')).askDecoded('records', args, signal);
 
-    const answer = await askRecords(args, signal), {records} = answer;
+    const answer = await ask('records', args, signal), {records} = answer;
     if (records.length && (answer.has_schemas || args.keys === 'int')) {
       const loading = loadModule('decoded').then(({decodeRows}) => decodeRows(args, records, this.closed));
       records.forEach(row => { row.decoded = loading.then(found => found.get(row[0]), () => null); });
