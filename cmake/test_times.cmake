@@ -2,7 +2,6 @@
 # first, also in a new build folder. The seconds only decide the order and need not be exact. Add a test that takes over
 # a minute.
 set(STREAMIT_TEST_TIMES
-  "conformance_mutants              290"
   "sim_cluster_slow                 270"
   "test_storage_mmap_crash          250"
   "integration_tiering              230"
@@ -11,7 +10,6 @@ set(STREAMIT_TEST_TIMES
   "chaos_disk_full                  210"
   "test_storage_mmap_faults         210"
   "test_metadata_raft_cluster       210"
-  "cluster_tiering_radosgw          200"
   "chaos_real_disks                 200"
   "chaos_disk_reserve               190"
   "chaos_move_crashes               190"

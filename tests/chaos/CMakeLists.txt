@@ -4,9 +4,13 @@ streamit_release_cases(chaos fault_points LABELS chaos CASES Release)
 streamit_scripts(chaos declared move_crashes LABELS chaos)
 streamit_scripts(chaos damage kill_points LABELS chaos TIMEOUT 1800)
 streamit_scripts(chaos cluster groups lost_acks copy mqtt_fleet disk_full transaction_loss LABELS chaos TIMEOUT 3600)
-streamit_scripts(chaos disk_reserve LABELS chaos TIMEOUT 3600)
 streamit_test(chaos_failed_writes LABELS chaos COMMAND test_failed_writes.py Simulated)
-streamit_test(chaos_failed_writes_thin_disk LABELS chaos COMMAND test_failed_writes.py Ext4 Xfs Btrfs)
+
+# The same cases run on three file systems, so one of them is enough for the sanitizers.
+streamit_test(chaos_disk_reserve LABELS chaos TIMEOUT 3600 COMMAND test_disk_reserve.py Ext4 HiddenLimit)
+streamit_test(chaos_disk_reserve_others LABELS chaos release TIMEOUT 3600 COMMAND test_disk_reserve.py Xfs Btrfs)
+streamit_test(chaos_failed_writes_thin_disk LABELS chaos COMMAND test_failed_writes.py Ext4)
+streamit_test(chaos_failed_writes_others LABELS chaos release COMMAND test_failed_writes.py Xfs Btrfs)
 
 # These repeat a history hundreds of times, or exhaust memory maps, which the sanitizers need themselves.
 streamit_scripts(chaos power io_errors LABELS chaos release TIMEOUT 3600)

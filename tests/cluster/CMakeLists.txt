@@ -11,7 +11,7 @@ streamit_release_cases(cluster doctor LABELS integration cluster CASES Doctor.te
 streamit_release_cases(cluster visible LABELS integration cluster CASES Visible.test_the_clock_differs)
 streamit_test(cluster_tiering LABELS integration cluster COMMAND test_tiered_load.py Folder)
 streamit_test(cluster_tiering_small LABELS integration cluster release COMMAND test_tiered_load.py FullDisks Memory)
-streamit_test(cluster_tiering_radosgw LABELS integration cluster COMMAND test_tiered_load.py Radosgw)
+streamit_test(cluster_tiering_radosgw LABELS integration cluster full COMMAND test_tiered_load.py Radosgw)
 streamit_scripts(cluster heartbeats replicas LABELS integration cluster full)
 streamit_scripts(cluster known maintenance refetch LABELS integration cluster full TIMEOUT 1200)
 

@@ -18,7 +18,7 @@
 #include "../internal.h"
 #include "cluster.h"
 
-enum { SEEDS = 100 };
+enum { SEEDS = STREAMIT_SANITIZED ? 25 : 100 };
 
 static void start_all(struct cluster *cluster)
 {

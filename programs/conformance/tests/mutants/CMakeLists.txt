@@ -119,5 +119,5 @@ foreach(bug blocks config_stored first_only index_wrong reason_missing record_ch
   streamit_mutant(validator_${bug} validator_${bug} validator_none)
 endforeach()
 
-streamit_test(conformance_mutants TIMEOUT 1800 LABELS conformance release slow COMMAND test_mutants.py Mutants)
+streamit_test(conformance_mutants TIMEOUT 1800 LABELS conformance release full COMMAND test_mutants.py Mutants)
 streamit_test(conformance_rare_syncs LABELS conformance release full COMMAND test_mutants.py RareSyncs)
