@@ -38,11 +38,11 @@ export STREAMIT_TESTS_BUILT := 1
 .PHONY: help build build-all build-asan build-faults run test test-slow test-tsan test-full test-extra test-kafka-suite fuzz demo demo-site chaos soak bench bench-storage \
         coverage lint analyze format docs install dist wheel deb clean configure deps-build deps-clients deps-deb deps-python deps-test deps-slow deps-bench deps-lint
 
-CMAKE := cmake -S . -G Ninja --log-level=WARNING $(if $(STRICT),-DSTREAMIT_STRICT=$(STRICT))
+CONFIGURE := $(or $(CMAKE),cmake) -S . -G Ninja --log-level=WARNING $(if $(STRICT),-DSTREAMIT_STRICT=$(STRICT))
 
 # $(call variant,NAME,OPTIONS,TARGET): configure the folder build-NAME with these options of CMake, and build the target
 # in it.
-variant = $(CMAKE) -B $(BUILD)-$(1) $(2) > /dev/null && ninja -C $(BUILD)-$(1) -j $(JOBS) $(3)
+variant = $(CONFIGURE) -B $(BUILD)-$(1) $(2) > /dev/null && ninja -C $(BUILD)-$(1) -j $(JOBS) $(3)
 
 help: ## this list
 	@echo "StreamIt: make TARGET (times are for 2 cores)"
@@ -120,7 +120,7 @@ coverage: deps-test deps-slow ## run the quick and slow tests, and report the li
 
 # Built with clang, libFuzzer, AddressSanitizer and UBSan.
 fuzz: deps-build deps-lint ## run the fuzzers, FUZZ_S=60 seconds each
-	@$(call variant,fuzz,-DCMAKE_C_COMPILER=clang-22 -DSTREAMIT_FUZZ=ON,fuzzers)
+	@$(call variant,fuzz,-DCMAKE_C_COMPILER=clang-22 -DCMAKE_CXX_COMPILER=clang++-22 -DSTREAMIT_FUZZ=ON,fuzzers)
 	@tests/fuzz/run.sh $(BUILD)-fuzz $(FUZZ_S)
 
 demo: deps-python build ## kill nodes of a cluster under load: no record is lost (1 min, plus the build)
@@ -210,4 +210,4 @@ deps-lint: deps-python
 
 # CMake runs each time, so that it finds a library or compiler that was installed since its last run.
 configure: deps-build
-	@$(CMAKE) -B $(BUILD) $(CMAKE_ARGS) > /dev/null
+	@$(CONFIGURE) -B $(BUILD) $(CMAKE_ARGS) > /dev/null

@@ -147,9 +147,15 @@ streamit_optional(forwarder_http "A node cannot post its records to a URL.")
 streamit_find(CURL libcurl>=7.88)
 streamit_optional(streamit-registry "The command line cannot decode records with a schema registry.")
 
-# Version 22 of libprotobuf changed the API. Debian has the header of its parser in another package.
+# CMake would prefer the c++ beside the C compiler to the one on the PATH, which tools/toolchain.sh checks.
+find_program(cxx_on_path c++ NO_CACHE)
+if(cxx_on_path AND NOT CMAKE_CXX_COMPILER AND NOT DEFINED ENV{CXX} AND NOT CMAKE_CROSSCOMPILING)
+  set(CMAKE_CXX_COMPILER "${cxx_on_path}" CACHE FILEPATH "C++ compiler" FORCE)
+endif()
 include(CheckLanguage)
 check_language(CXX)
+
+# Version 22 of libprotobuf changed the API. Debian has the header of its parser in another package.
 streamit_find(PROTOBUF protobuf>=3.19)
 find_path(PROTOBUF_PARSER_INCLUDE google/protobuf/compiler/parser.h)
 if(PROTOBUF_VERSION VERSION_GREATER_EQUAL 4)

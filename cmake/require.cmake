@@ -4,6 +4,10 @@ function(streamit_require tool variable program)
   execute_process(COMMAND "${CMAKE_COMMAND}" -E env "${variable}=${program}"
     sh "${STREAMIT_TOOLCHAIN_SCRIPT}" check ${tool} RESULT_VARIABLE status ERROR_VARIABLE text)
   if(status)
+    execute_process(COMMAND sh "${STREAMIT_TOOLCHAIN_SCRIPT}" check ${tool} RESULT_VARIABLE usual ERROR_QUIET)
+    if(NOT usual AND NOT tool STREQUAL "cmake")
+      string(REGEX REPLACE "\n.*" "\nThe usual ${tool} is new enough, so name no other compiler.\n" text "${text}")
+    endif()
     string(REPLACE "\n" "\n " text " ${text}") # CMake does not wrap indented lines
     message(FATAL_ERROR "${text}Then delete ${CMAKE_BINARY_DIR}/CMakeCache.txt, in which CMake keeps its choice.")
   endif()

@@ -23,7 +23,7 @@ for tool in "$@"; do
     case $tool in
     python3)
         check Python "$(cat "$(dirname -- "$0")/../.python-version")" \
-            "https://www.python.org/downloads/, or with pyenv, uv or conda-forge." python3 --version
+            "https://www.python.org/downloads/, or with: tools/toolchain.sh install FOLDER python" python3 --version
         ;;
     java) check Java 25 https://adoptium.net/ java --version ;;
     mvn) check Maven 3.10 https://maven.apache.org/download.cgi mvn --batch-mode --version ;;

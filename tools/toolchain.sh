@@ -26,7 +26,8 @@ compare()
 
 compare_compiler()
 {
-    versions=$(echo __clang_major__ __GNUC__ | $1 -E -P -xc - 2> /dev/null | grep . || true)
+    # It is a path, which may have spaces, or a command with arguments.
+    versions=$(echo __clang_major__ __GNUC__ | { "$1" -E -P -xc - || $1 -E -P -xc -; } 2> /dev/null | grep . || true)
     case $versions in
     [0-9]*) compare "$1" clang "${versions% *}" $clang_least ;;
     *) compare "$1" GCC "${versions#* }" $gcc_least ;;
@@ -52,7 +53,7 @@ check()
 StreamIt needs GCC $gcc_least (or clang $clang_least) and CMake $cmake_least, but${found#,}.
 If your system has them under other names, set CC, CXX and PATH. Otherwise install micromamba
 (https://mamba.readthedocs.io), and get them from conda-forge, in a clone of StreamIt:
-    tools/toolchain.sh install ~/streamit-tools && export PATH=~/streamit-tools/bin:\$PATH
+    tools/toolchain.sh install ~/streamit-tools python && export PATH=~/streamit-tools/bin:\$PATH
 END
         exit 1
     fi
@@ -121,7 +122,7 @@ install_tools()
     fi
 
     rm -rf "$downloads"
-    echo "To use these tools, run: export PATH=$folder/bin:\$PATH"
+    echo "To use these tools, run: export PATH='$folder/bin':\$PATH"
 }
 
 usage()

@@ -95,6 +95,19 @@ class Systems(unittest.TestCase):
             self.assertIn("tools/toolchain.sh install", out)
             self.assertFalse(self.build.exists())
 
+    def test_the_compilers_that_were_checked_are_used(self):
+        beside = self.folder / "my tools"
+        beside.mkdir()
+        for name, command in ("cc", f'exec {shutil.which("cc")} "$@"'), ("c++", "echo __clang_major__ 12"):
+            (beside / name).write_text(f"#!/bin/sh\n{command}\n")
+            (beside / name).chmod(0o755)
+
+        self.call(
+            "env", "-u", "CXX", "cmake", "-S", ROOT, "-B", self.build, f"-DCMAKE_C_COMPILER={beside}/cc", "-GNinja"
+        )
+        cache = (self.build / "CMakeCache.txt").read_text()
+        self.assertRegex(cache, rf"(?m)^CMAKE_CXX_COMPILER:\w+={re.escape(shutil.which('c++'))}$")
+
     def test_warnings_are_errors_only_in_the_gates(self):
         self.configure()
         self.assertFalse("-Werror" in (self.build / "build.ninja").read_text())
