@@ -242,11 +242,6 @@ SERVICES = {
         "http_posts.py",
         "wrk posts single records of 100 B. The bare server stores nothing. A figure is a median of 3 rounds.",
     ),
-    "schemas": (
-        "The schema registry",
-        "schemas.py",
-        "The schemas are Avro records with ten fields. wrk has 50 connections.",
-    ),
     "records": (
         "Records as JSON",
         "records.py --beside OLD",
