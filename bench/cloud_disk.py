@@ -39,6 +39,11 @@ class Mounted:
         return fields[4], fields[6] * 512
 
 
+def clean_up(*command: str | Path) -> None:
+    """A failure does not stop the later steps."""
+    subprocess.run(command, check=False)
+
+
 @contextlib.contextmanager
 def mounted(folder: str, file_system: str, volume: Volume) -> Iterator[Mounted]:
     program = measure.program("raw_cloud_disk")
@@ -57,12 +62,13 @@ def mounted(folder: str, file_system: str, volume: Volume) -> Iterator[Mounted]:
         harness.until("the cloud disk starts", lambda: image.stat().st_size or process.poll() is not None)
         if process.poll() is not None:
             raise measure.Failure(f"{program} has ended with {process.returncode}")
-        stack.callback(subprocess.run, ["umount", "--lazy", image], check=False)
+        stack.callback(clean_up, "umount", "--lazy", image)
 
         device = measure.run(["losetup", "--find", "--show", "--direct-io=on", image]).decode().strip()
-        stack.callback(subprocess.run, ["losetup", "--detach", device], check=False)
+        stack.callback(clean_up, "losetup", "--detach", device)
 
-        # The scheduler merges neighbouring requests, as a cloud disk does. The next user of the device needs its flushes.
+        # The scheduler merges neighbouring requests, as a cloud disk does.
+        # The next user of the loop device needs its flushes again.
         block = Path("/sys/block", os.path.basename(device))
         for name, value, usual in ("write_cache", "write through", "write back"), ("scheduler", "mq-deadline", "none"):
             (block / "queue" / name).write_text(value)
@@ -70,5 +76,5 @@ def mounted(folder: str, file_system: str, volume: Volume) -> Iterator[Mounted]:
 
         measure.run([*FORMATS[file_system], device])
         measure.run(["mount", device, path])
-        stack.callback(subprocess.run, ["umount", path], check=False)
+        stack.callback(clean_up, "umount", path)
         yield Mounted(str(path), block)
