@@ -72,13 +72,13 @@ run: configure ## build and run a node (CONFIG=etc/standalone.cfg)
 	@cat $(BUILD)/left-out.txt
 	@exec $(BUILD)/bin/streamitd --config $(CONFIG) $(EXTRAS) --first-steps
 
-test: build-all ## build everything, and run the quick tests (2 min; 9 the first time, with the build)
+test: build-all ## build everything, and run the quick tests (2 to 5 min, and 7 for the first build)
 	@ctest --test-dir $(BUILD) -LE '^slow$$' -j $(TEST_JOBS) --output-on-failure $(CTEST_ARGS)
 	@tools/skipped.py $(BUILD)
 
 # A test with the label `release` does not exist in the build with sanitizers. These tests leave much of the processor
 # idle, so that build runs beside them.
-test-slow: deps-slow build-all ## run the slow tests, and all tests with sanitizers (24 min, plus the builds)
+test-slow: deps-slow build-all ## run the slow tests, and all tests with sanitizers (25 to 60 min, plus the builds)
 	@nice -n 19 $(MAKE) --no-print-directory build-asan > $(BUILD)/build-asan.log 2>&1 & \
 	    ctest --test-dir $(BUILD) -L '^slow$$' -L '^release$$' -j $(TEST_JOBS) --output-on-failure $(CTEST_ARGS); \
 	    status=$$?; wait $$! || { grep -v '^\[' $(BUILD)/build-asan.log; exit 1; }; exit $$status

@@ -16,7 +16,9 @@ streamit_test(chaos_failed_writes_others LABELS chaos release COMMAND test_faile
 streamit_scripts(chaos power io_errors LABELS chaos release TIMEOUT 3600)
 
 # Each case restarts its nodes about ten times, which takes too long with sanitizers.
-streamit_scripts(chaos real_disks LABELS chaos release TIMEOUT 3600)
+streamit_test(chaos_real_disks LABELS chaos release TIMEOUT 3600 COMMAND test_real_disks.py OneNode ThreeNodes.test_xfs)
+streamit_test(chaos_real_disks_full LABELS chaos release full TIMEOUT 3600
+  COMMAND test_real_disks.py ThreeNodes.test_ext4 ThreeNodes.test_btrfs)
 
 foreach(name cluster groups)
   streamit_test(chaos_${name}_kafka LABELS chaos kafka full TIMEOUT 3600

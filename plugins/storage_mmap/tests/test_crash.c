@@ -308,9 +308,7 @@ static void in_recovery_at_every_point(void **state)
     };
 
     for (size_t i = 0; i < countof(left); i++) {
-        /* With sanitizers a fork is slow, so each state of the log meets every fourth point. */
-        unsigned step = STREAMIT_SANITIZED ? 4 : 1;
-        for (unsigned p = (unsigned)i % step; p < points.count; p += step) {
+        for (unsigned p = 0; p < points.count; p++) {
             bool died = true;
             for (unsigned nth = 1; nth < 8 && died; nth += 2) {
                 int32_t flush_policy = (int32_t)random_below(SCRIPT_POLICIES);
