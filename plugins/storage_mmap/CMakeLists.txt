@@ -64,4 +64,4 @@ target_link_libraries(storage_script PRIVATE streamit_flags PUBLIC storage_fixtu
 streamit_unit_test(test_storage_mmap_crash tests/test_crash.c LINK storage_script storage_fixture storage_mmap_tested
   LABELS unit one_thread long_form release) # with sanitizers, its thousands of forks are too slow
 streamit_unit_test(test_storage_mmap_faults tests/test_faults.c LINK storage_script storage_fixture storage_mmap_tested
-  LABELS unit one_thread slow)
+  LABELS unit one_thread slow release)

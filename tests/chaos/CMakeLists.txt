@@ -1,9 +1,17 @@
 # Nodes that crash, run out of resources, or whose disk or network fails.
 streamit_test(chaos_fault_points LABELS chaos COMMAND test_fault_points.py FaultPoints)
 streamit_release_cases(chaos fault_points LABELS chaos CASES Release)
-streamit_scripts(chaos declared move_crashes LABELS chaos)
-streamit_scripts(chaos damage kill_points LABELS chaos TIMEOUT 1800)
-streamit_scripts(chaos cluster groups lost_acks copy mqtt_fleet disk_full transaction_loss LABELS chaos TIMEOUT 3600)
+streamit_scripts(chaos declared LABELS chaos)
+streamit_scripts(chaos damage LABELS chaos TIMEOUT 1800)
+streamit_scripts(chaos groups lost_acks copy mqtt_fleet transaction_loss LABELS chaos TIMEOUT 3600)
+streamit_test(chaos_disk_full LABELS chaos TIMEOUT 3600
+  COMMAND test_disk_full.py Rounds.test_tmpfs SlowConsumer OtherWriters Clusters.test_xfs Groups)
+
+# With sanitizers, each of these takes over a minute of CPU time.
+streamit_scripts(chaos cluster kill_points move_crashes LABELS chaos full TIMEOUT 3600)
+streamit_test(chaos_disk_full_others LABELS chaos full TIMEOUT 3600
+  COMMAND test_disk_full.py Rounds.test_ext4 Rounds.test_xfs Rounds.test_btrfs SmallDisk
+  Clusters.test_tmpfs Clusters.test_ext4 Clusters.test_btrfs)
 streamit_test(chaos_failed_writes LABELS chaos COMMAND test_failed_writes.py Simulated)
 
 # The same cases run on three file systems, so one of them is enough for the sanitizers.

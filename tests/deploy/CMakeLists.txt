@@ -3,8 +3,11 @@ streamit_scripts(deploy alerts monitoring LABELS integration deploy release)
 streamit_scripts(deploy compose LABELS integration deploy release)
 streamit_test(deploy_archive LABELS integration deploy release COMMAND test_archive.py Unpacked)
 streamit_test(deploy_wheel LABELS integration deploy release COMMAND test_wheel.py Installed)
-streamit_test(deploy_from_url LABELS integration deploy release COMMAND test_from_url.py CMake Pip)
-# This compiles all programs again.
+streamit_test(deploy_from_url LABELS integration deploy release COMMAND test_from_url.py Pip
+  CMake.test_find_package_finds_an_installation_that_was_moved)
+# These compile the library, or all programs, again.
+streamit_test(deploy_fetch_content LABELS integration deploy release extra
+  COMMAND test_from_url.py CMake.test_fetch_content_builds_only_the_library)
 streamit_test(deploy_pip_builds LABELS integration deploy release extra TIMEOUT 3600 COMMAND test_from_url.py PipBuilds)
 # These download from PyPI and conda-forge.
 streamit_test(deploy_wheel_new_user LABELS integration deploy release extra COMMAND test_wheel.py NewUser)

@@ -9,7 +9,7 @@ import collections
 import os
 import sys
 
-ALWAYS_FIRST, THEN_EVERY = 3, 8
+ALWAYS_FIRST, THEN_EVERY, THEN_EVERY_IN_OWN_TESTS = 3, 8, 3
 # What these do depends on the state that the test has made, rather than on their form.
 INSPECTIONS = {"doctor", "dump"}
 WITH_SUBCOMMANDS = {"acl", "cluster", "group", "node", "plugin", "quota", "schema", "topic", "transaction", "user"}
@@ -26,10 +26,12 @@ def form(words):
 def program(own, words, status=0):
     """Return `own`, the program of the build under test, or that of the release build."""
     release = os.environ.get("STREAMIT_RELEASE_CLI")
-    is_subject = os.path.basename(sys.argv[0]).startswith("test_cli")  # also the tests of the client
-    if not release or is_subject or not words or words[0] in INSPECTIONS:
+    if not release or not words:
         return own
+
+    is_subject = os.path.basename(sys.argv[0]).startswith("test_cli")  # also the tests of the client
+    every = THEN_EVERY_IN_OWN_TESTS if is_subject or words[0] in INSPECTIONS else THEN_EVERY
 
     key = form([str(word) for word in words]), status
     _runs[key] += 1
-    return own if _runs[key] <= ALWAYS_FIRST or _runs[key] % THEN_EVERY == 0 else release
+    return own if _runs[key] <= ALWAYS_FIRST or _runs[key] % every == 0 else release

@@ -59,7 +59,7 @@ class Selection(unittest.TestCase):
         self.assertEqual(sorted([*plain, *integration, *chaos]), sorted(every))
         self.assertEqual(set(chaos), {name for name, command in every.items() if f"{ROOT}/tests/chaos/" in command})
         self.assertLessEqual({"test_sdk_status", "conformance_storage_mmap", "sim_cluster"}, set(plain))
-        self.assertIn("chaos_cluster", chaos)
+        self.assertIn("chaos_lost_acks", chaos)
         for folder in ("integration", "cluster", "security", "upgrade", "clients", "deploy"):
             names = {name for name, command in every.items() if f"{ROOT}/tests/{folder}/" in command}
             self.assertTrue(names and names <= set(integration), folder)
