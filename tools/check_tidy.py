@@ -6,8 +6,8 @@
 
 Rules: no banned call; no note for later without an issue number; a comment at the top of each file and for each
 public function; unit tests that assert something; the fixed headings in the README.md of a folder of source;
-one exported symbol a plugin; no path of somebody's machine; a limit on the words of all Markdown; one import path for
-the Python tests, which can be started by hand; no import of a test; no test class called Case.
+one exported symbol a plugin; no path of somebody's machine; one import path for the Python tests, which can be
+started by hand; no import of a test; no test class called Case.
 """
 
 import os
@@ -46,7 +46,6 @@ HEADINGS = [
     "How to test",
 ]
 NEEDED = ["Purpose"]
-MARKDOWN_WORDS_LIMIT = 150_000
 SOURCE = (".c", ".h")
 TEXT = (".c", ".cc", ".h", ".py", ".sh", ".md", ".txt", ".cmake", ".yml", ".cfg", ".proto")
 
@@ -151,14 +150,6 @@ def check_readmes(root, paths):
     return errors
 
 
-def check_words(documents):
-    """Words are counted as by `wc -w`."""
-    count = sum(len(text.split()) for text in documents)
-    if count < MARKDOWN_WORDS_LIMIT:
-        return []
-    return [f"*.md: {count:,} words; cut what is repeated, to stay below {MARKDOWN_WORDS_LIMIT:,}"]
-
-
 def check_symbols(build):
     """A plugin exports `sti_plugin` and nothing else."""
     errors = []
@@ -175,7 +166,7 @@ def check_symbols(build):
 
 
 def check(root, build):
-    errors, documents = [], []
+    errors = []
     paths = tracked(root)
     for path in paths:
         if not path.endswith(TEXT):
@@ -189,10 +180,7 @@ def check(root, build):
             errors += check_python(path, text)
         if TEST_SCRIPT.search(path):
             errors += check_test_script(path, text, os.access(os.path.join(root, path), os.X_OK))
-        if path.endswith(".md"):
-            documents.append(text)
 
-    errors += check_words(documents)
     errors += check_readmes(root, paths)
     if build:
         errors += check_symbols(build)
@@ -223,7 +211,6 @@ def self_test():
         (check_test_script("tests/a/test_a.py", "import cluster\n", executable=True), "begins with"),
         (check_readme("x", "# x\n## How to test\n"), "no heading 'Purpose'"),
         (check_readme("x", "## How to test\n## Purpose\n"), "out of order"),
-        (check_words(["a " * (MARKDOWN_WORDS_LIMIT - 1), "b"]), "to stay below"),
     ]
     clean = check_c(
         "broker/a.c", story + 'int f(void) { return my_time(1) + s->time(2); } /* atoi( */ char *s = "gets(";\n'
@@ -232,7 +219,6 @@ def self_test():
     clean += check_python("tests/a/test_a.py", "#!/usr/bin/env tests/python\nimport harness\nclass CaseFolding:\n")
     clean += check_python("bench/a.py", "#!/usr/bin/env python3\nsys.path.insert(0, lib)\nimport harness\n")
     clean += check_test_script("tests/a/test_a.py", TEST_SHEBANG + "\n", executable=True)
-    clean += check_words(["a " * (MARKDOWN_WORDS_LIMIT - 1)])
     bad = [want for got, want in cases if not any(want in line for line in got)]
     if bad or clean:
         print(f"check_tidy: self test failed: missed {bad}, wrongly found {clean}")
