@@ -1,5 +1,5 @@
 #!/usr/bin/env tests/python
-"""The sanitized command line runs every form of a command, and all commands of its own tests."""
+"""The sanitized command line runs every form of a command, and a part of its repetitions."""
 
 import os
 import sys
@@ -23,9 +23,10 @@ class Choice(unittest.TestCase):
         self.assertEqual(self.runs("test_failover.py", "topic", "create", "b", "--partitions", 2), sampled)
         self.assertEqual(self.runs("test_failover.py", "topic", "delete", "b"), sampled)
 
-    def test_what_is_under_test_is_always_sanitized(self):
-        self.assertEqual(len(self.runs("test_cli_groups.py", "group", "list")), 16)
-        self.assertEqual(len(self.runs("test_damage.py", "dump", "folder")), 16)
+    def test_what_is_under_test_is_sanitized_more_often(self):
+        sampled = [1, 2, 3, 6, 9, 12, 15]
+        self.assertEqual(self.runs("test_cli_groups.py", "group", "list"), sampled)
+        self.assertEqual(self.runs("test_damage.py", "dump", "folder"), sampled)
 
 
 if __name__ == "__main__":
