@@ -35,8 +35,8 @@ CTEST_ARGS ?=
 export STREAMIT_TESTS_BUILT := 1
 
 .DEFAULT_GOAL := help
-.PHONY: help build build-all build-asan build-faults run test test-slow test-tsan test-full test-extra test-kafka-suite fuzz demo demo-site chaos soak bench bench-storage \
-        coverage lint analyze format docs install dist wheel deb clean configure deps-build deps-clients deps-deb deps-python deps-test deps-slow deps-bench deps-lint
+.PHONY: help build build-all build-asan build-faults run test test-slow test-asan test-tsan test-full test-extra test-kafka-suite fuzz demo demo-site chaos soak bench bench-storage \
+        coverage lint analyze format docs install dist wheel deb clean configure deps-build deps-clients deps-deb deps-python deps-test deps-slow deps-s3 deps-bench deps-lint
 
 CONFIGURE := $(or $(CMAKE),cmake) -S . -G Ninja --log-level=WARNING $(if $(STRICT),-DSTREAMIT_STRICT=$(STRICT))
 
@@ -78,13 +78,17 @@ test: build-all ## build everything, and run the quick tests (2 to 5 min, and 7 
 
 # A test with the label `release` does not exist in the build with sanitizers. These tests leave much of the processor
 # idle, so that build runs beside them.
-test-slow: deps-slow build-all ## run the slow tests, and all tests with sanitizers (25 to 60 min, plus the builds)
+test-slow: deps-slow build-all ## run the slow tests, and most tests with sanitizers (25 to 50 min, plus the builds)
 	@nice -n 19 $(MAKE) --no-print-directory build-asan > $(BUILD)/build-asan.log 2>&1 & \
 	    ctest --test-dir $(BUILD) -L '^slow$$' -L '^release$$' -j $(TEST_JOBS) --output-on-failure $(CTEST_ARGS); \
 	    status=$$?; wait $$! || { grep -v '^\[' $(BUILD)/build-asan.log; exit 1; }; exit $$status
 	@STREAMIT_RELEASE_CLI=$(abspath $(BUILD))/bin/streamit \
-	    ctest --test-dir $(BUILD)-asan -j $(TEST_JOBS) --output-on-failure $(CTEST_ARGS)
+	    ctest --test-dir $(BUILD)-asan -LE '^heavy$$' -j $(TEST_JOBS) --output-on-failure $(CTEST_ARGS)
 	@tools/skipped.py $(BUILD) $(BUILD)-asan
+
+test-asan: deps-slow build-asan ## run the heaviest scripts with sanitizers too (part of `make test-full`)
+	@ctest --test-dir $(BUILD)-asan -L '^heavy$$' -j $(TEST_JOBS) --output-on-failure $(CTEST_ARGS)
+	@tools/skipped.py $(BUILD)-asan
 
 # The memory map of ThreadSanitizer needs addresses that are not random.
 test-tsan: deps-test ## run the tests that have threads with ThreadSanitizer
@@ -97,10 +101,10 @@ test-tsan: deps-test ## run the tests that have threads with ThreadSanitizer
 # parts in one tree.
 test-full: ## run the long tests, the static analyzer and the fuzzers, or continue them (PARTS='sim fuzz')
 	@tools/require.sh python3 && tools/full_suite.py $(BUILD) --check $(PARTS)
-	@flock -o Makefile $(MAKE) --no-print-directory deps-slow deps-lint build-all build-faults
+	@flock -o Makefile $(MAKE) --no-print-directory deps-slow deps-s3 deps-lint build-all build-faults
 	@tools/full_suite.py $(BUILD) --jobs $(JOBS) $(PARTS)
 
-test-extra: deps-clients build-all deps-slow deps-deb ## run the tests of images, packages, Debian 13, kernels, arm64, Go, Kafka's tools, S3 servers
+test-extra: deps-clients build-all deps-slow deps-s3 deps-deb ## run the tests of images, packages, Debian 13, kernels, arm64, Go, Kafka's tools, S3 servers
 	@tools/install-deps.sh extra
 	@tools/install-deps.sh arm64 || echo "test-extra: continues without arm64"
 	@ctest --test-dir $(BUILD) -C extra -L '^extra$$' --output-on-failure -V $(CTEST_ARGS)
@@ -198,6 +202,9 @@ deps-test: deps-python
 
 deps-slow:
 	@tools/install-deps.sh slow dist docs
+
+deps-s3:
+	@tools/install-deps.sh s3
 
 deps-clients:
 	@tools/require.sh java mvn go node

@@ -33,7 +33,6 @@ set(STREAMIT_TEST_TIMES
   "integration_storage               90"
   "sim_lasting                       90"
   "sim_repair                        90"
-  "deploy_alerts                     90"
   "upgrade_folders                   90"
   "integration_flow                  90"
   "integration_cli                   80"

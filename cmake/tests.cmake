@@ -1,4 +1,5 @@
 # How a test is defined. tests/README.md describes the labels.
+include(heavy_tests)
 include(quick_tests)
 include(test_times)
 
@@ -38,8 +39,8 @@ endif()
 # The command is a target, a program, or a Python script relative to the current folder. The timeout only ends a hang;
 # it is 900 s by default. A SERIAL test runs alone. A test with the label `release` does not exist in a sanitizer build.
 # A test with the label `full`, `extra` or `bench` runs only with `ctest -C LABEL`. A script gets the label `slow`,
-# unless it is a unit or conformance test or is listed in quick_tests.cmake. test_times.cmake decides when a test
-# starts.
+# unless it is a unit or conformance test or is listed in quick_tests.cmake. heavy_tests.cmake decides which gate
+# has the sanitizers, and test_times.cmake when a test starts.
 function(streamit_test name)
   cmake_parse_arguments(ARG "SERIAL" "TIMEOUT" "LABELS;COMMAND" ${ARGN})
   if(STREAMIT_SANITIZED AND "release" IN_LIST ARG_LABELS)
@@ -61,6 +62,19 @@ function(streamit_test name)
     endif()
   endif()
 
+  # These tests have the network threads of a machine with 16 cores. Other tests of clusters keep the default.
+  set(environment ${STREAMIT_TEST_ENVIRONMENT})
+  if(STREAMIT_TSAN OR (name MATCHES "^(cluster|groups)_" AND NOT "release" IN_LIST ARG_LABELS))
+    list(APPEND environment STREAMIT_TEST_NETWORK_THREADS=8)
+  endif()
+
+  if(name IN_LIST STREAMIT_HEAVY_TESTS)
+    list(APPEND ARG_LABELS heavy)
+    if(NOT STREAMIT_SANITIZED)
+      list(APPEND ARG_LABELS release)
+    endif()
+  endif()
+
   if(";${STREAMIT_TEST_TIMES};" MATCHES ";${name} +([0-9]+);")
     list(APPEND properties COST ${CMAKE_MATCH_1})
   endif()
@@ -70,12 +84,6 @@ function(streamit_test name)
   set(configuration "")
   if(";${ARG_LABELS};" MATCHES ";(full|extra|bench);")
     set(configuration CONFIGURATIONS ${CMAKE_MATCH_1})
-  endif()
-
-  # These tests have the network threads of a machine with 16 cores. Other tests of clusters keep the default.
-  set(environment ${STREAMIT_TEST_ENVIRONMENT})
-  if(STREAMIT_TSAN OR (name MATCHES "^(cluster|groups)_" AND NOT "release" IN_LIST ARG_LABELS))
-    list(APPEND environment STREAMIT_TEST_NETWORK_THREADS=8)
   endif()
 
   add_test(NAME ${name} ${configuration} COMMAND ${ARG_COMMAND})

@@ -42,7 +42,7 @@ if(NOT STREAMIT_LEFT_OUT)
 endif()
 
 streamit_test(build_hardening LABELS unit release COMMAND tests/test_hardening.py)
-streamit_test(build_systems LABELS unit slow release COMMAND tests/test_systems.py)
+streamit_test(build_systems LABELS unit slow release full COMMAND tests/test_systems.py)
 streamit_test(build_site LABELS unit slow release COMMAND tests/test_site.py)
 streamit_test(build_selection LABELS unit release COMMAND tests/test_selection.py)
 streamit_test(build_full_suite LABELS unit release COMMAND tests/test_full_suite.py)

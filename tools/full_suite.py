@@ -38,6 +38,7 @@ TEST_PARTS = {
 COMMAND_PARTS = {
     "lint": 'LINT=all tools/lint.sh "$BUILD"',
     "analyze": 'LINT=all tools/lint.sh "$BUILD" analyze',
+    "asan": "env -u STREAMIT_TEST_FULL make --no-print-directory test-asan",
     "fuzz": "make --no-print-directory fuzz",
 }
 

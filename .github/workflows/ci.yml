@@ -16,7 +16,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [test, lint, test-slow, test-tsan, analyze, fuzz FUZZ_S=10 FUZZ_SEED=1]
+        target: [test, lint, test-slow, test-asan, test-tsan, analyze, fuzz FUZZ_S=10 FUZZ_SEED=1]
         system: ["debian:12"]
         include:
           - {target: test, system: "debian:13"}

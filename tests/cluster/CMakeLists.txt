@@ -7,7 +7,6 @@ streamit_test(cluster_failing_plugins LABELS integration cluster COMMAND test_fa
 streamit_test(cluster_hanging_plugins LABELS integration threads COMMAND test_failing_plugins.py Hangs)
 streamit_release_cases(cluster failing_plugins LABELS integration CASES Crashes.test_each_kind_of_crash
   Crashes.test_a_core_dump_or_the_report_of_a_sanitizer_follows)
-streamit_release_cases(cluster doctor LABELS integration cluster CASES Doctor.test_cluster)
 streamit_release_cases(cluster visible LABELS integration cluster CASES Visible.test_the_clock_differs)
 streamit_test(cluster_tiering LABELS integration cluster release COMMAND test_tiered_load.py Folder)
 streamit_test(cluster_tiering_small LABELS integration cluster release COMMAND test_tiered_load.py FullDisks Memory)

@@ -1,6 +1,6 @@
 # Containers and packages.
-streamit_scripts(deploy alerts monitoring LABELS integration deploy release)
-streamit_scripts(deploy compose LABELS integration deploy release)
+streamit_scripts(deploy monitoring compose LABELS integration deploy release)
+streamit_scripts(deploy alerts LABELS integration deploy release extra)
 streamit_test(deploy_archive LABELS integration deploy release COMMAND test_archive.py Unpacked)
 streamit_test(deploy_wheel LABELS integration deploy release COMMAND test_wheel.py Installed)
 streamit_test(deploy_from_url LABELS integration deploy release COMMAND test_from_url.py Pip

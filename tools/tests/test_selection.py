@@ -79,6 +79,13 @@ class Selection(unittest.TestCase):
         quick = self.select("-LE", "^(slow|unit|conformance)$")
         self.assertEqual({name for name, command in quick.items() if ".py" in command}, listed)
 
+    def test_the_heavy_scripts_exist_and_need_no_fault_points(self):
+        listed = set(re.findall(r"^  (\w+)$", read(ROOT, "cmake", "heavy_tests.cmake"), re.M))
+        heavy = self.select("-L", "^heavy$", "-L", "^slow$", "-L", "^release$")
+        self.assertEqual(set(heavy), listed)
+        for name, command in heavy.items():
+            self.assertNotIn("FAULT_DAEMON", read(re.search(r"\S+\.py\b", command)[0]), name)
+
     def test_checks_that_exclude_sanitizers_run_in_a_gate(self):
         """The gates run a slow script only with sanitizers, unless it has the label `release`."""
         commands = " ".join([*self.select("-L", "^release$").values(), *self.select("-LE", "^slow$").values()])

@@ -1,0 +1,54 @@
+# The slow scripts that start the most processes. Sanitizers double their time, so `make test-slow` runs them without,
+# and `make test-asan` with them. A script does not belong here if it needs fault points, replaces plugins in a running
+# node, or gives a parser hostile input: there a sanitizer finds what no assertion does.
+set(STREAMIT_HEAVY_TESTS
+  chaos_copy
+  chaos_disk_reserve
+  chaos_groups
+  chaos_transaction_loss
+  cluster_cluster_move
+  cluster_compacted
+  cluster_dead_node
+  cluster_disks
+  cluster_doctor
+  cluster_gray
+  cluster_http_forwarder
+  cluster_schemas
+  cluster_waits
+  groups_coordinator
+  groups_members
+  integration_cli
+  integration_cli_alter
+  integration_cli_exec
+  integration_cli_groups
+  integration_cli_queues
+  integration_cli_schemas
+  integration_cli_shift
+  integration_cli_tasks
+  integration_client_recovery
+  integration_compaction
+  integration_console_browser
+  integration_dev
+  integration_dump
+  integration_epochs
+  integration_recover
+  integration_storage_move
+  kafka_forwarder_faults
+  kafka_metadata
+  kafka_mirror_faults
+  kafka_mirror_standby
+  security_authorization
+  security_client
+  security_cluster
+  security_command_line
+  security_console_actions
+  security_console_forms
+  security_console_login_browser
+  security_console_previews
+  security_console_resend
+  security_console_views
+  security_effect
+  security_mqtt_cluster
+  security_quotas
+  security_tls_peers
+)
