@@ -64,6 +64,8 @@ struct sti_gateway_client {
 
     /* publish.c */
     struct list records; /* whose results are not reported yet, in the order of `publish` */
+    /* Those of an unordered client move here with their result. It is empty between two polls. */
+    struct list finished;
     uint32_t record_count;
     uint64_t record_bytes;
     struct list batches;           /* of the rounds that have not ended */

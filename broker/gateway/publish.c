@@ -144,9 +144,21 @@ int gateway_publish(struct sti_gateway_client *client, const struct sti_gateway_
 
 /* ---- results -------------------------------------------------------------------------------- */
 
-static void record_fail(struct record *record, int status, const struct sti_err *err)
+/* An unordered client reports in any order. The record moves to a list of its own, so that no poll
+ * walks past the records that still wait. */
+static void record_finish(struct sti_gateway_client *client, struct record *record)
 {
     record->is_done = true;
+    if (client->is_unordered) {
+        list_remove(&record->node);
+        list_push_back(&client->finished, &record->node);
+    }
+}
+
+static void record_fail(struct sti_gateway_client *client, struct record *record, int status,
+                        const struct sti_err *err)
+{
+    record_finish(client, record);
     record->err = xmalloc(sizeof *record->err);
     (void)sti_err_set(record->err, status, "%s", err->msg);
 
@@ -160,7 +172,7 @@ static void record_retry(struct sti_gateway_client *client, struct record *recor
                          const struct sti_err *cause, uint32_t retry_after_ms)
 {
     if (client->now_us >= MAX(record->accepted_us, client->throttled_us) + client->timeout_us) {
-        record_fail(record, STI_E_TIMED_OUT, cause);
+        record_fail(client, record, STI_E_TIMED_OUT, cause);
         (void)sti_err_wrap(record->err, STI_E_TIMED_OUT, "not acknowledged in time");
     } else if (client->backoff.until_us <= client->now_us) {
         gateway_back_off(client, &client->backoff, retry_after_ms);
@@ -209,14 +221,14 @@ static void batch_end(struct sti_gateway_client *client, struct batch *batch)
         next = record->next;
         record->may_be_stored = record->may_be_stored || is_unknown;
         if (status == STI_OK) {
-            record->is_done = true;
+            record_finish(client, record);
             record->offset = offset++;
         } else if (splits) {
             record->batch_max = count / 2;
         } else if (retries) {
             record_retry(client, record, &result->err, result->retry_after_ms);
         } else {
-            record_fail(record, status, &result->err);
+            record_fail(client, record, status, &result->err);
         }
 
         if (!record->is_done) {
@@ -275,11 +287,9 @@ static void round_end(struct sti_gateway_client *client)
 static void results_report(struct sti_gateway_client *client)
 {
     static const struct sti_err no_error;
+    struct list *records = client->is_unordered ? &client->finished : &client->records;
 
-    LIST_FOR_EACH_SAFE (record, &client->records, struct record, node) {
-        if (client->is_unordered && !record->is_done) {
-            continue;
-        }
+    LIST_FOR_EACH_SAFE (record, records, struct record, node) {
         if (!record->is_done) {
             break;
         }
@@ -424,7 +434,7 @@ static void record_refuse(struct sti_gateway_client *client, struct round *round
         record_retry(client, record, &round->err, 0);
         client->has_unrouted = true;
     } else {
-        record_fail(record, status, &round->err);
+        record_fail(client, record, status, &round->err);
     }
 }
 
@@ -499,7 +509,7 @@ static void batch_add(struct batch *batch, struct record *record)
     int rc = sti_batch_builder_append(batch->builder, m->timestamp_ms, m->key, m->key_len, m->value,
                                       m->value_len, m->headers, m->header_count, &err);
     if (rc != STI_OK) {
-        record_fail(record, rc, &err);
+        record_fail(batch->client, record, rc, &err);
         return;
     }
 
@@ -514,7 +524,7 @@ static void round_build(struct sti_gateway_client *client)
     struct round round = {0};
 
     client->has_unsent = client->has_unrouted = false;
-    LIST_FOR_EACH (record, &client->records, struct record, node) {
+    LIST_FOR_EACH_SAFE (record, &client->records, struct record, node) {
         if (record->is_done || record->has_batch) {
             continue;
         }
