@@ -241,12 +241,13 @@ uint32_t sr_guid_seek(const struct sr_state *state, const uint8_t *guid)
 {
     struct sr_entry first = {.id = SR_UNSET};
     memcpy(first.guid, guid, STI_GUID_LEN);
-    return sr_index_seek(&state->guids, &first, guid_order);
+    return sr_index_seek(&state->guids[guid[0]], &first, guid_order);
 }
 
 struct sr_entry *sr_guid_at(const struct sr_state *state, uint32_t position, const uint8_t *guid)
 {
-    struct sr_entry *entry = position < state->guids.count ? state->guids.items[position] : NULL;
+    const struct sr_index *guids = &state->guids[guid[0]];
+    struct sr_entry *entry = position < guids->count ? guids->items[position] : NULL;
     return entry != NULL && memcmp(entry->guid, guid, STI_GUID_LEN) == 0 ? entry : NULL;
 }
 
@@ -276,10 +277,11 @@ bool sr_guid_is_taken(struct sr_state *state, const struct sr_entry *entry, bool
 struct sr_entry *sr_content_find(const struct sr_state *state, const struct sr_entry *content)
 {
     const struct sr_entry first = {.hash = content->hash, .id = SR_UNSET};
-    uint32_t position = sr_index_seek(&state->contents, &first, content_order);
+    const struct sr_index *contents = &state->contents[content->hash % SR_SHARDS];
+    uint32_t position = sr_index_seek(contents, &first, content_order);
 
-    for (; position < state->contents.count; position++) {
-        struct sr_entry *entry = state->contents.items[position];
+    for (; position < contents->count; position++) {
+        struct sr_entry *entry = contents->items[position];
         if (entry->hash != content->hash) {
             break;
         }
@@ -317,9 +319,12 @@ static struct sr_entry *entry_intern(struct sr_state *state, struct sr_entry *en
         }
     }
 
+    struct sr_index *contents = &state->contents[entry->hash % SR_SHARDS];
+    struct sr_index *guids = &state->guids[entry->guid[0]];
+
     sr_index_insert(&state->ids, position, entry);
-    sr_index_insert(&state->contents, sr_index_seek(&state->contents, entry, content_order), entry);
-    sr_index_insert(&state->guids, sr_index_seek(&state->guids, entry, guid_order), entry);
+    sr_index_insert(contents, sr_index_seek(contents, entry, content_order), entry);
+    sr_index_insert(guids, sr_index_seek(guids, entry, guid_order), entry);
     entry->bytes = sr_entry_cost(entry);
     entry->owner = charge(state, owner, entry->bytes);
     return entry;
@@ -328,10 +333,12 @@ static struct sr_entry *entry_intern(struct sr_state *state, struct sr_entry *en
 static void entry_drop_if_unused(struct sr_state *state, struct sr_entry *entry)
 {
     if (entry->versions.count == 0) {
+        struct sr_index *contents = &state->contents[entry->hash % SR_SHARDS];
+        struct sr_index *guids = &state->guids[entry->guid[0]];
+
         sr_index_remove(&state->ids, sr_id_seek(state, entry->id), entry);
-        sr_index_remove(&state->contents, sr_index_seek(&state->contents, entry, content_order),
-                        entry);
-        sr_index_remove(&state->guids, sr_index_seek(&state->guids, entry, guid_order), entry);
+        sr_index_remove(contents, sr_index_seek(contents, entry, content_order), entry);
+        sr_index_remove(guids, sr_index_seek(guids, entry, guid_order), entry);
         refund(state, entry->owner, entry->bytes);
         entry->owner = NULL;
         sr_entry_release(entry);
@@ -624,12 +631,14 @@ void sr_state_free(struct sr_state *state)
     for (uint32_t i = 0; i < state->deleted.count; i++) {
         free(state->deleted.items[i]);
     }
+    for (int i = 0; i < SR_SHARDS; i++) {
+        free(state->contents[i].items);
+        free(state->guids[i].items);
+    }
 
     free(state->deleted.items);
     free(state->subjects.items);
     free(state->ids.items);
-    free(state->contents.items);
-    free(state->guids.items);
     free(state->owners.items);
     free(state);
 }

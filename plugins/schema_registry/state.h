@@ -111,14 +111,18 @@ struct sr_deleted_id {
     uint8_t guid[STI_GUID_LEN]; /* zero if its record has none */
 };
 
+enum { SR_SHARDS = UINT8_MAX + 1 };
+
 struct sr_state {
     struct sr_hash_key key;
     struct sr_index subjects; /* struct sr_subject, by name */
     struct sr_index ids;      /* struct sr_entry, by id, and then in the order of their records */
-    struct sr_index contents; /* struct sr_entry, by hash */
-    struct sr_index guids;    /* struct sr_entry, by GUID and id */
     struct sr_index owners;   /* struct sr_owner, by name */
     struct sr_index deleted;  /* struct sr_deleted_id, by slot */
+    /* Hashes arrive in no order, so an insertion moves half of its index. A byte of the key selects
+     * the shard, which keeps that short. */
+    struct sr_index contents[SR_SHARDS]; /* struct sr_entry, by hash */
+    struct sr_index guids[SR_SHARDS];    /* struct sr_entry, by GUID and id */
     struct sr_subject global;
     int32_t highest_id; /* that any record has had */
     bool is_continued;  /* an operator has given a `highest_id` that covers all earlier records */
@@ -140,7 +144,7 @@ struct sr_version *sr_link_follow(struct sr_state *state, const struct sr_link *
  * entries only if another registry has stored different texts for it. */
 uint32_t sr_id_seek(const struct sr_state *state, int32_t id);
 struct sr_entry *sr_id_at(const struct sr_state *state, uint32_t position, int32_t id);
-/* The same for state->guids. A GUID can have several ids. */
+/* The same for its shard of state->guids. A GUID can have several ids. */
 uint32_t sr_guid_seek(const struct sr_state *state, const uint8_t *guid);
 struct sr_entry *sr_guid_at(const struct sr_state *state, uint32_t position, const uint8_t *guid);
 /* Does the GUID of a new entry mean another schema, or did it before a permanent deletion? */
