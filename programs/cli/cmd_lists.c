@@ -1,20 +1,21 @@
 /* cmd_lists.c -- `topic list` and `group list`.
  *
- * Both get the names first, and then describe many items at a time for their sizes or lag. The lag
- * that coordinators keep for the metrics would be cheaper, but is out of date for idle groups.
+ * Both get the names first, and then describe many items at a time for their sizes or lag. A topic
+ * needs no description if the first node knows its size. The lag that coordinators keep for the
+ * metrics would be cheaper, but is out of date for idle groups.
  * A description that fails, or for which no time is left, costs only the figures of its own row.
  */
 #include <fnmatch.h>
 #include <stdlib.h>
 #include <string.h>
 
-#include "cli.h"
+#include "call.h"
 #include "lib/base/xalloc.h"
 #include "parallel.h"
 #include "streamit/minmax.h"
 
 enum { OPT_QUIET = CLI_OPT_OWN, OPT_SORT };
-enum { FIGURES_WAIT_MS = 5000, COLUMNS_MAX = 8 };
+enum { FIGURES_WAIT_MS = 5000, COLUMNS_MAX = 8, FEW_TOPICS = 32 };
 enum { OUTAGE_WAIT_MS = 2000 /* for one figure, if the list is incomplete */ };
 
 struct listing;
@@ -30,7 +31,7 @@ struct list_kind {
     /* Append a row for each item. Its figures are null. If items may be missing, the result is
      * STI_OK, and err->msg has the reason. */
     int (*list)(const struct cli *cli, json_t *rows, struct sti_err *err);
-    /* Look up what all rows need, before they are measured. It may be NULL. */
+    /* Look up what all rows need, before they are measured. It may set the figures of some. */
     int (*prepare)(struct listing *list, struct sti_err *err);
     /* Set the figures of a row. Runs on several threads at once. */
     int (*measure)(const struct listing *list, const char *name, json_t *row, struct sti_err *err);
@@ -70,6 +71,9 @@ static int row_measure(void *ctx, size_t i, void **result, struct sti_err *err)
     json_t *row = list->rows[i];
     (void)result;
 
+    if (!json_is_null(json_object_get(row, list->kind->figure))) {
+        return STI_OK;
+    }
     if (cli_now_us() >= list->due_us) {
         json_object_set_new(row, "incomplete", json_string("timed out: raise --timeout-ms"));
         return STI_OK;
@@ -99,7 +103,7 @@ static void list_measure(struct listing *list)
     list->due_us = cli_now_us() + wait_ms * 1000u;
 
     /* The names are worth printing even without any figure. */
-    int rc = list->kind->prepare == NULL ? STI_OK : list->kind->prepare(list, &ignored);
+    int rc = list->kind->prepare(list, &ignored);
     if (rc == STI_OK) {
         (void)cli_parallel(list->count, row_measure, NULL, list, &ignored);
     }
@@ -272,6 +276,43 @@ static int topics_list(const struct cli *cli, json_t *rows, struct sti_err *err)
     return STI_OK;
 }
 
+/* Take the sizes that one node knows. For a few topics, their descriptions cost less. */
+static int topics_prepare(struct listing *list, struct sti_err *err)
+{
+    Streamit__V1__ListTopicsRequest request = STREAMIT__V1__LIST_TOPICS_REQUEST__INIT;
+    json_t *response;
+
+    if (list->count <= FEW_TOPICS) {
+        return STI_OK;
+    }
+
+    request.sizes = true;
+    int rc =
+        cli_try_call(list->cli, "ListTopics", &request.base, STI_CALL_IDEMPOTENT, &response, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    const json_t *topics = json_object_get(response, "topics");
+    json_t *sizes = json_object();
+    for (size_t i = 0; i < json_array_size(topics); i++) {
+        const json_t *topic = json_array_get(topics, i);
+        json_object_set(sizes, json_string_value(json_object_get(topic, "name")),
+                        json_object_get(topic, "bytes"));
+    }
+
+    for (size_t i = 0; i < list->count; i++) {
+        json_t *bytes = json_object_get(sizes, name_of(list, list->rows[i]));
+        if (json_is_integer(bytes)) {
+            json_object_set(list->rows[i], "bytes", bytes);
+        }
+    }
+
+    json_decref(sizes);
+    json_decref(response);
+    return STI_OK;
+}
+
 static int topic_measure(const struct listing *list, const char *name, json_t *row,
                          struct sti_err *err)
 {
@@ -306,6 +347,7 @@ static int run_topics(struct cli *cli, int argc, char **argv)
                     {"BYTES", "bytes", 0},
                     {"ID", "topic_id", CLI_COLUMN_OPTIONAL}},
         .list = topics_list,
+        .prepare = topics_prepare,
         .measure = topic_measure,
     };
     return list_run(cli, argc, argv, &topics);

@@ -8,6 +8,8 @@ import shlex
 import subprocess
 
 import harness
+from grpc_client import Client, pb
+from record_batch import Record
 
 TIME = 1700000000000  # 2023-11-14T22:13:20Z
 DAY = 86400000
@@ -111,6 +113,32 @@ class Reading(ManyCase):
             f"2023-11-14T22:13:20.000Z {TIME} [] [] %h{{y}}\n",
         )
         self.assertIn("closing }", self.do("consume t --format '%h{a'", status=2).err)
+
+
+class Listing(ManyCase):
+    def test_the_sizes_of_many_topics_take_no_request_each(self):
+        names = [f"t{number:02}" for number in range(40)]
+        with Client(self.server) as client:
+            for number, name in enumerate(names):
+                client.api.CreateTopic(pb.CreateTopicRequest(name=name, partitions=2))
+                for partition in range(number % 3):
+                    client.produce(name, partition, [Record(value=bytes(100 * number))])
+
+        def descriptions():
+            return sum(
+                n for key, n in self.server.metrics().items() if "requests_total" in key and "DescribeTopic" in key
+            )
+
+        def sizes(pattern):
+            return {row["name"]: row["bytes"] for row in self.do(f"topic list --json {pattern}").json["topics"]}
+
+        described = sizes("t[01]?") | sizes("t[23]?")
+        self.assertEqual([described[name] > 0 for name in names], [number % 3 > 0 for number in range(40)])
+
+        before = descriptions()
+        self.assertGreaterEqual(before, len(names))
+        self.assertEqual(sizes("*"), described)
+        self.assertEqual(descriptions(), before)
 
 
 class Following(ManyCase):

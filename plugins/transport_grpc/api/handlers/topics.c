@@ -493,8 +493,56 @@ static void query_post(struct rpc_call *rpc, const ProtobufCMessageDescriptor *d
     rpc_post(rpc, &query->task);
 }
 
+struct measurement {
+    int32_t node_id;
+    Streamit__V1__TopicSummary *summary;
+};
+
+static bool is_in_sync(const struct sti_partition_info *partition, int32_t node_id)
+{
+    for (uint32_t i = 0; i < partition->isr_count; i++) {
+        if (partition->isr[i] == node_id) {
+            return partition->leader >= 0 && partition->log_end >= 0;
+        }
+    }
+    return false;
+}
+
+static void gather_size(void *arg, const struct sti_topic_info *topic)
+{
+    const struct measurement *measurement = arg;
+    uint64_t bytes = 0;
+
+    for (size_t i = 0; i < topic->partition_count; i++) {
+        if (!is_in_sync(topic->partitions[i], measurement->node_id)) {
+            return;
+        }
+        bytes += topic->partitions[i]->bytes;
+    }
+
+    measurement->summary->known_bytes_case = STREAMIT__V1__TOPIC_SUMMARY__KNOWN_BYTES_BYTES;
+    measurement->summary->bytes = bytes;
+}
+
+/* Each topic counts against the client's quota like a description. After a refusal, the remaining
+ * sizes stay unknown. */
+static void sizes_add(const struct gather *g)
+{
+    struct rpc_api *api = g->rpc->api;
+    struct sti_err err;
+    int rc = STI_OK;
+
+    for (size_t i = 0; i < g->count && (rc == STI_OK || rc == STI_E_UNKNOWN_TOPIC); i++) {
+        struct measurement measurement = {api->host->node->node_id, g->topics[i]};
+        sti_err_clear(&err);
+        rc = rpc_broker(api)->describe_topic(api->broker.self, &g->rpc->request, g->topics[i]->name,
+                                             gather_size, &measurement, &err);
+    }
+}
+
 static void list_topics(struct query *query)
 {
+    const Streamit__V1__ListTopicsRequest *request = query->request;
     struct rpc_call *rpc = query->rpc;
     struct rpc_api *api = rpc->api;
     struct gather g = {.rpc = rpc};
@@ -508,6 +556,10 @@ static void list_topics(struct query *query)
     } else if (g.failed) {
         rpc_no_memory(rpc);
     } else {
+        if (request->sizes) {
+            sizes_add(&g);
+        }
+
         Streamit__V1__ListTopicsResponse response = STREAMIT__V1__LIST_TOPICS_RESPONSE__INIT;
         response.n_topics = g.count;
         response.topics = g.topics;
