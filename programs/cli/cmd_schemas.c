@@ -29,6 +29,7 @@ enum {
     OPT_MODE
 };
 enum { FILE_BYTES_MAX = 4 << 20, PATH_SIZE = 96, WORD_SIZE = 24 };
+enum { FEW_SUBJECTS = 10, PAGE_VERSIONS = 500 };
 /* Error codes of the API. */
 enum { SUBJECT_NOT_FOUND = 40401, SUBJECT_SOFT_DELETED = 40404, VERSION_SOFT_DELETED = 40406 };
 
@@ -142,6 +143,57 @@ static int row_fill(struct job *job, json_t *row)
     return rc;
 }
 
+/* Count a version in the row of its subject. A row whose versions do not ascend becomes null. */
+static void version_count(json_t *counted, const json_t *version)
+{
+    const char *subject = text_of(version, "subject", "");
+    const json_t *row = json_object_get(counted, subject);
+
+    if (json_is_null(row) || number_of(version, "version") <= number_of(row, "latest")) {
+        json_object_set_new(counted, subject, json_null());
+        return;
+    }
+
+    json_object_set_new(counted, subject,
+                        json_pack("{s:s,s:I,s:I,s:I}", "type",
+                                  text_of(version, "schemaType", "AVRO"), "versions",
+                                  number_of(row, "versions") + 1, "id", number_of(version, "id"),
+                                  "latest", number_of(version, "version")));
+}
+
+/* Return the figures of subjects by their names, from the pages of all versions. A subject is
+ * missing or null if they are uncertain: a deletion between two requests shifts the pages, and not
+ * every registry has them. */
+static json_t *subjects_count(struct job *job)
+{
+    json_t *counted = json_object(), *page = NULL;
+
+    for (size_t offset = 0;; offset += json_array_size(page)) {
+        char path[PATH_SIZE];
+        (void)snprintf(path, sizeof path, "schemas?offset=%zu&limit=%d", offset, PAGE_VERSIONS);
+        int rc = request(job, NULL, path, NULL, NULL);
+
+        /* A registry that ignores the offset repeats its page. */
+        size_t count = rc == STI_OK ? json_array_size(job->response) : 0;
+        if (count == 0 || json_equal(page, job->response)) {
+            break;
+        }
+
+        json_decref(page);
+        page = json_incref(job->response);
+        for (size_t i = 0; i < count; i++) {
+            const json_t *version = json_array_get(page, i);
+            version_count(counted, version);
+            if (i == 0 || i == count - 1) {
+                json_object_set_new(counted, text_of(version, "subject", ""), json_null());
+            }
+        }
+    }
+
+    json_decref(page);
+    return counted;
+}
+
 static int list_run(struct job *job)
 {
     static const struct cli_column columns[] = {{"SUBJECT", "name", CLI_COLUMN_CUT},
@@ -156,14 +208,27 @@ static int list_run(struct job *job)
         rc = unexpected(job);
     }
 
-    for (size_t i = 0; rc == STI_OK && i < json_array_size(names); i++) {
+    json_t *wanted = json_array();
+    for (size_t i = 0; i < json_array_size(names); i++) {
         const char *name = json_string_value(json_array_get(names, i));
-        if (name == NULL || (job->subject != NULL && fnmatch(job->subject, name, 0) != 0)) {
-            continue;
+        if (name != NULL && (job->subject == NULL || fnmatch(job->subject, name, 0) == 0)) {
+            json_array_append(wanted, json_array_get(names, i));
         }
+    }
 
+    /* The pages have the text of every schema, so they pay only for a large part of the subjects. */
+    bool is_large = json_array_size(wanted) > FEW_SUBJECTS + json_array_size(names) / FEW_SUBJECTS;
+    json_t *counted = is_large && !job->is_quiet ? subjects_count(job) : NULL;
+
+    for (size_t i = 0; rc == STI_OK && i < json_array_size(wanted); i++) {
+        const char *name = json_string_value(json_array_get(wanted, i));
         json_t *row = json_pack("{s:s}", "name", name);
-        rc = job->is_quiet ? STI_OK : row_fill(job, row);
+
+        if (json_object_update(row, json_object_get(counted, name)) == 0) {
+            json_object_del(row, "latest");
+        } else if (!job->is_quiet) {
+            rc = row_fill(job, row);
+        }
         if (rc == STI_OK) {
             json_array_append(rows, row);
         }
@@ -181,6 +246,8 @@ static int list_run(struct job *job)
         }
     }
 
+    json_decref(counted);
+    json_decref(wanted);
     json_decref(names);
     json_decref(rows);
     return rc == STI_OK ? CLI_OK : failure(job, rc);

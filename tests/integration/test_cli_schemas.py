@@ -10,7 +10,7 @@ import uuid
 from pathlib import Path
 
 import harness
-from registry_case import guid_of, instances, record
+from registry_case import Api, guid_of, instances, record
 from schema_registry import framed
 from secured_node import SecuredNodeCase, rule
 
@@ -115,6 +115,29 @@ class Commands(harness.TestCase):
         self.assertEqual(["has no schema yet" in self.schema(*args).err for args in commands], [True] * 2)
         self.create("s", "a.avsc", V1)
         self.assertEqual([self.schema(*args).err for args in commands], [""] * 2)
+
+    def test_a_long_list_takes_few_requests(self):
+        """The versions fill more than one page, and one subject lies across its end."""
+        expected = []
+        with Api(self.begin()) as api:
+            for number in range(90):
+                name, count = f"s{number:02}", 5 + number % 3
+                for version in range(count):
+                    last = api.register(name, record(**{f"f{i}": ("int", number) for i in range(version + 1)}))
+                expected.append({"name": name, "type": "AVRO", "versions": count, "id": last})
+
+        self.schema("delete", "s01", "--version", 2, "--yes")
+        expected[1]["versions"] -= 1
+        self.schema("delete", "s02", "--yes")
+        del expected[2]
+
+        def requests():
+            return sum(value for name, value in self.host.metrics().items() if "http_api_responses_total" in name)
+
+        before = requests()
+        self.assertEqual(self.schema("list", "--json").json, {"subjects": expected})
+        self.assertIn(requests() - before, range(3, 20))
+        self.assertEqual(self.schema("list", "s8?", "--json").json, {"subjects": expected[-10:]})
 
     def test_the_life_of_a_subject(self):
         self.begin()
