@@ -1,7 +1,7 @@
 # Nodes that crash, run out of resources, or whose disk or network fails.
 streamit_test(chaos_fault_points LABELS chaos COMMAND test_fault_points.py FaultPoints)
 streamit_release_cases(chaos fault_points LABELS chaos CASES Release)
-streamit_scripts(chaos declared LABELS chaos)
+streamit_scripts(chaos bursts declared LABELS chaos)
 streamit_scripts(chaos damage LABELS chaos TIMEOUT 1800)
 streamit_scripts(chaos groups lost_acks copy mqtt_fleet transaction_loss LABELS chaos TIMEOUT 3600)
 streamit_test(chaos_disk_full LABELS chaos TIMEOUT 3600

@@ -1,7 +1,8 @@
 /* machine.c -- hides the state of the real machine, so that a seed gives the same run everywhere.
  *
  * Real files would otherwise bring in the free disk space and the contents of the page cache, which
- * other programs change. The linker redirects these calls to this file (--wrap).
+ * other programs change. The load of the disk is invented here too. The linker redirects these calls
+ * to this file (--wrap).
  */
 #include <errno.h>
 #include <string.h>
@@ -12,13 +13,15 @@
 
 #include "sim.h"
 
-enum { CACHE_MISS_ODDS = 8, BLOCK_LEN = 4096, DISK_BLOCKS = 1 << 26 };
+enum { CACHE_MISS_ODDS = 8, BLOCK_LEN = 4096, DISK_BLOCKS = 1 << 26, PHASE_APPENDS = 7 };
 
 static const struct sim *current;
+static uint32_t small_appends;
 
 void sim_machine_init(const struct sim *sim)
 {
     current = sim;
+    small_appends = 0;
 }
 
 SIM_WRAP(int, fstatvfs64, int fd, struct statvfs *out)
@@ -53,4 +56,13 @@ SIM_WRAP(ssize_t, preadv64v2, int fd, const struct iovec *iov, int count, off_t 
         return -1;
     }
     return preadv(fd, iov, count, pos);
+}
+
+/* The records of a run are too small to keep a disk busy. With power cuts, every second seed has
+ * busy phases anyway, in which a partition leaves the journal and syncs its segment. */
+SIM_WRAP(bool, seglog_pace_is_worth_two_writes, struct sti_storage_partition *part)
+{
+    bool has_phases = current->power_cuts && current->seed % 2 == 0;
+    bool is_busy = has_phases && small_appends++ / PHASE_APPENDS % 2 == 1;
+    return !is_busy && __real_seglog_pace_is_worth_two_writes(part);
 }
