@@ -47,7 +47,7 @@ def clean_up(*command: str | Path) -> None:
 @contextlib.contextmanager
 def mounted(folder: str, file_system: str, volume: Volume) -> Iterator[Mounted]:
     program = measure.program("raw_cloud_disk")
-    if os.geteuid() != 0 or not os.path.exists("/dev/fuse") or not os.path.exists(program):
+    if not measure.has_cloud_disk():
         raise measure.Skipped("the cloud disk needs root, /dev/fuse, and a build with libfuse3-dev")
 
     with contextlib.ExitStack() as stack:
@@ -76,5 +76,5 @@ def mounted(folder: str, file_system: str, volume: Volume) -> Iterator[Mounted]:
 
         measure.run([*FORMATS[file_system], device])
         measure.run(["mount", device, path])
-        stack.callback(clean_up, "umount", path)
+        stack.callback(clean_up, "umount", "--lazy", path)  # after a failure, a node may still use it
         yield Mounted(str(path), block)

@@ -75,13 +75,17 @@ def light_load(disk: cloud_disk.Mounted, servers: peers.StreamIt) -> Written:
         return counted(disk, lambda: measure.raw("raw_kafka", "produce", *arguments))
 
 
+def fill_journal(servers: peers.StreamIt) -> None:
+    servers.create("kept", FEW.partitions)  # the journal is deleted with the last partition
+    measure.run(capacity.command(servers, "kept", FEW, measure.RUN_S / 3, JOURNAL_BYTES))
+
+
 def one_round(disk: cloud_disk.Mounted, volume: cloud_disk.Volume, daemon: str | None) -> dict[str, float]:
     window = ONE.in_flight * ONE.batch_records * SIZE
     bare = measure.raw("raw_disk", "overwrite", disk.path, 200, window)["mb_per_s"]
 
     with contextlib.closing(peers.StreamIt(tempfile.mkdtemp(dir=disk.path), 1, daemon=daemon)) as servers:
-        servers.create("kept", FEW.partitions)  # the journal is deleted with the last partition
-        measure.run(capacity.command(servers, "kept", FEW, measure.RUN_S / 3, JOURNAL_BYTES))
+        fill_journal(servers)
         measure.run(["sync", "--file-system", disk.path])
 
         figures = {

@@ -21,6 +21,7 @@ import capacity
 import franz
 import measure
 import peers
+import slow_disk
 import transactions
 from loads import Bench, Load
 from measure import MIB, Skipped
@@ -64,9 +65,11 @@ IDLE = capacity.Replay("idle", "idle node")
 # ---- the players
 
 
-def disk(player: str) -> list[str]:
-    """What stands before a command, so that it has the disk of this player."""
-    return list(measure.slow_disk()) if player.endswith("slow") else []
+def disk(bench: Bench, player: str) -> slow_disk.Place:
+    """A new folder on the disk of this player."""
+    if player.endswith("slow"):
+        return slow_disk.place(bench.folder)
+    return slow_disk.Place(tempfile.mkdtemp(dir=bench.folder))
 
 
 @contextlib.contextmanager
@@ -78,7 +81,8 @@ def running(bench: Bench, player: str) -> Iterator[Servers]:
     # The policy is always named, because the other build may have another default.
     sets = ["broker.flush_policy=commit"]
     daemon = os.path.abspath(os.path.join(bench.plan.beside, "bin", "streamitd")) if player not in OURS else None
-    servers = peers.StreamIt(tempfile.mkdtemp(dir=bench.folder), 1, sets, daemon=daemon, prefix=disk(player))
+    place = disk(bench, player)
+    servers = peers.StreamIt(place.folder, 1, sets, daemon=daemon, prefix=place.prefix)
     with contextlib.closing(servers):
         yield servers
 
@@ -110,7 +114,8 @@ def in_turns(bench: Bench, players: Sequence[str], play: Callable[[str], None]) 
 
 def bare_syncs(bench: Bench, player: str, count: int, size: int) -> dict[str, float]:
     """Write `size` bytes and sync them, `count` times, on the disk of this player."""
-    command = [*disk(player), measure.program("raw_disk"), "sync", bench.folder, count, size]
+    place = disk(bench, player)
+    command = [*place.prefix, measure.program("raw_disk"), "sync", place.folder, count, size]
     figures: dict[str, float] = measure.run_json(command)
     return figures
 

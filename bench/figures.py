@@ -12,6 +12,7 @@ import time
 
 import measure
 import peers
+import slow_disk
 from loads import OURS, SEGMENT, Load
 from measure import MIB, Failure, Skipped, harness, raw
 from table import Group, Limit, Row
@@ -43,8 +44,8 @@ def start(bench):
             return
         with bench.watch(player):
             if player in OURS:
-                node, begin = bench.node(), time.monotonic()
-                node.prefix = measure.slow_disk() if player == "native_slow" else []
+                node = bench.node(place=slow_disk.place(bench.folder) if player == "native_slow" else None)
+                begin = time.monotonic()
                 idle(player, node.start().process.pid, time.monotonic() - begin)
             else:
                 with peers.SERVERS[player](bench.folder) as server:

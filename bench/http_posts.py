@@ -23,6 +23,7 @@ import harness
 import http_records
 import registry_case
 import report
+import slow_disk
 
 READS, CONNECTIONS, ROUNDS = 1000, 50, 3
 MANY, MANY_POSTS, MANY_ROUNDS = 1000, 100, 7
@@ -162,7 +163,8 @@ def main():
         with open(script, "w", encoding="utf-8") as file:
             file.write(WRK_SCRIPT)
 
-        nodes = {"StreamIt": node, SLOW: start_streamit(stack, folder, "slow", prefix=measure.slow_disk())}
+        slow = slow_disk.place(folder)
+        nodes = {"StreamIt": node, SLOW: start_streamit(stack, slow.folder, "slow", prefix=slow.prefix)}
         servers = {name: (each.process.pid, http_records.address(each)) for name, each in nodes.items()}
         servers |= {f"bare, threads: {count}": start_bare(stack, count) for count in {1, os.cpu_count()}}
         with figures.part("posts", f"{CONNECTIONS} connections post for {options.seconds} s"):

@@ -1,7 +1,7 @@
 #!/usr/bin/env tests/python
 """Each feature through each interface, with a small and a large input, beside a peer or a bare program:
 
-    ninja -C build programs raw_http raw_kafka slow_disk && bench/interfaces.py [PATTERN] [--write]
+    ninja -C build programs bench_tools && bench/interfaces.py [PATTERN] [--write]
 
 It takes about eight minutes. PATTERN is a regular expression for "FEATURE: INTERFACE", such as 'read.*: HTTP'. A figure
 is the time of a whole job, and the start of a program counts. The ratios are medians of rounds in which the sides take
@@ -31,6 +31,7 @@ import peers
 import registry_case
 import report
 import run
+import slow_disk
 import table
 from interface_stage import Job, Size, Stage
 
@@ -59,11 +60,11 @@ def stages(folder: str) -> Iterator[tuple[Stage, Stage]]:
     """Gives one for this disk, and one for the slow disk."""
     with contextlib.ExitStack() as stack:
 
-        def streamit(prefix: list[str]) -> peers.StreamIt:
-            own = tempfile.mkdtemp(dir=folder)
+        def streamit(place: slow_disk.Place) -> peers.StreamIt:
+            own = place.folder
             config = harness.with_plugins(own, PLUGINS, harness.with_store(own))
             servers = peers.StreamIt(
-                own, 1, ["plugins.metrics_prom.console_actions=true"], prefix=prefix, config=config
+                own, 1, ["plugins.metrics_prom.console_actions=true"], prefix=place.prefix, config=config
             )
             return stack.enter_context(contextlib.closing(servers))
 
@@ -72,8 +73,10 @@ def stages(folder: str) -> Iterator[tuple[Stage, Stage]]:
             return stack.enter_context(contextlib.closing(peers.Kafka(tempfile.mkdtemp(dir=folder), 1, KAFKA_QUEUES)))
 
         mosquitto, bare = f"127.0.0.1:{mqtt.start_mosquitto(stack, folder)[1]}", http_posts.start_bare(stack, 1)[1]
-        stage = Stage(Path(folder), SMALL, streamit([]), kafka, mosquitto, bare)
-        yield stage, dataclasses.replace(stage, servers=streamit(measure.slow_disk()))
+        stage = Stage(
+            Path(folder), SMALL, streamit(slow_disk.Place(tempfile.mkdtemp(dir=folder))), kafka, mosquitto, bare
+        )
+        yield stage, dataclasses.replace(stage, servers=streamit(slow_disk.place(folder)))
 
 
 def measure_job(job: Job, fast: Stage, slow: Stage, rounds: int) -> dict[str, float]:

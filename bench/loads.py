@@ -6,8 +6,8 @@ group.
     native   StreamIt, libstreamit        kafka   Kafka, librdkafka       nats    NATS JetStream, loads/redis_nats.c
     wire     StreamIt, librdkafka         java    Kafka, its Java client  redis   Redis streams, loads/redis_nats.c
 
-native_slow and wire_slow have a disk on which each sync takes 2 ms longer. The peers wait for no sync, so their figures
-count for both disks.
+native_slow and wire_slow have the disk of slow_disk.py. The peers wait for no sync, and their loads fit into the page
+cache, so their figures count for both disks.
 """
 
 import contextlib
@@ -110,9 +110,10 @@ class Bench:
             self._kept[key] = self._group.enter_context(make())
         return self._kept[key]
 
-    def node(self, sets=(), kept=False):
+    def node(self, sets=(), kept=False, place=None):
         """A node of its own, not started yet. It is removed at the end of the round, or of the group."""
-        node = harness.Node(self.folder, f"node{next(self._names)}", sets=sets)
+        node = harness.Node(place.folder if place else self.folder, f"node{next(self._names)}", sets=sets)
+        node.prefix = list(place.prefix) if place else []
         stack = self._group if kept else self._round
         stack.callback(shutil.rmtree, node.data_dir, ignore_errors=True)
         stack.callback(lambda: node.process and node.kill())

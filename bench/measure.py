@@ -46,6 +46,10 @@ class Skipped(Exception):
 # ---- processes
 
 
+Workplace = collections.namedtuple("Workplace", "folder mounts")  # `mounts` is an ExitStack
+workplaces: list[Workplace] = []  # that of the current run
+
+
 @contextlib.contextmanager
 def workplace(parent=None):
     """Gives the folder of a run, whose programs may open many files. However the run ends, they end too, and the folder
@@ -56,8 +60,11 @@ def workplace(parent=None):
 
     with tempfile.TemporaryDirectory(prefix="streamit-bench-", dir=parent) as folder:
         try:
-            yield folder
+            with contextlib.ExitStack() as mounts:
+                workplaces.append(Workplace(folder, mounts))
+                yield folder
         finally:
+            workplaces.pop()
             harness._kill_all()
 
 
@@ -149,12 +156,9 @@ def raw(name, *args):
     return run_json([program(name), *args])
 
 
-def slow_disk():
-    """What stands before a command, so that each of its syncs takes 2 ms longer."""
-    library = program("libslow_disk.so")
-    if not os.path.exists(library):  # the loader would only warn
-        raise Failure(f"{library} is missing: build the target bench_tools")
-    return ["env", f"LD_PRELOAD={library}"]
+def has_cloud_disk():
+    needed = "/dev/fuse", "/dev/loop-control", program("raw_cloud_disk")
+    return os.geteuid() == 0 and all(map(os.path.exists, needed))
 
 
 def free_port():
@@ -374,6 +378,7 @@ def machine(folder):
         ),
         ("kernel", f"{platform.system()} {platform.release()}"),
         ("file system", file_system(folder)),
+        ("slow disk", "cloud" if has_cloud_disk() else "library"),
         ("commit", commit()),
         ("when", time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime())),
     ]

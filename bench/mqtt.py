@@ -20,6 +20,7 @@ import measure  # first: it sets the path
 import harness
 import mqtt_wire
 import report
+import slow_disk
 
 CONNECTIONS, PUBLISHERS, ROUNDS, SECONDS = 5000, 50, 3, 2
 SLOW = "StreamIt, slow disk"
@@ -99,7 +100,8 @@ def main():
             for name, server in servers.items():
                 idle(figures, name, *server)
 
-        servers[SLOW] = start_streamit(stack, folder, "slow", measure.slow_disk())
+        slow = slow_disk.place(folder)
+        servers[SLOW] = start_streamit(stack, slow.folder, "slow", slow.prefix)
         for window in (1, 20):
             with figures.part(f"{window} in flight", f"{PUBLISHERS} publishers, each with {window} in flight"):
                 compare(figures, servers, window)

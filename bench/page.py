@@ -60,6 +60,8 @@ PAGE = """<!-- bench/page.py writes this page. -->
 StreamIt beside Apache Kafka, NATS JetStream and Redis streams, with records of 1 KB. All servers and clients share one
 machine. **StreamIt has its defaults, so it syncs each record to disk before it acknowledges it. The others, with their
 defaults, do not.** So StreamIt is also measured with a **slow disk**, on which a library adds 2 ms to each sync.
+Where the line below a table says so, it is the [cloud disk](#a-cloud-disk) instead. [Further down](#when-all-systems-sync),
+the others sync too.
 
 ![Bar charts of the figures in the table below](performance.svg)
 
@@ -112,7 +114,8 @@ A star means that every round was disturbed. `bench/run.py build --rows durable 
   p99 several times longer.
 - **To StreamIt:** it waits for the disk. Kafka and NATS leave the writing to the kernel, and these loads end before it
   starts. For the same behaviour, set [`flush.policy=onroll`](guides/tuning.md).
-- **To slow disks:** only their syncs are slower. A real one may also have less bandwidth.
+- **To slow disks:** the library only makes syncs slower. The cloud disk also has less bandwidth, and the peers are not
+  measured on it unless they sync.
 - **To all:** a load lasts a few seconds at most, and there is no real network. On a virtual machine, the host can stop
   the CPUs for milliseconds, and tail latencies then differ several times between rounds. Trust factors, not percents.
 
@@ -231,6 +234,14 @@ A star means that Kafka was still compiling its code. `bench/queues.py build --w
 """
 # The entries of report.py that the page shows: title, script, and what all its loads have in common. RESULTS.md has all.
 SERVICES = {
+    "race": (
+        "When all systems sync",
+        "race.py",
+        "Here each system makes the same promise: Kafka has `flush.messages=1`, NATS `sync_interval: always`, and Redis\n"
+        "`appendfsync always`. Each has one node, and gets records of 1 KB. StreamIt and Kafka get replayed requests with\n"
+        "batches of 16 KB for 12 partitions, and of 1 MB for one and four. NATS and Redis get a command for each record, with\n"
+        "64 or 4,096 in flight. A figure is a median of 3 rounds; the time of a single record is a mean within its round.",
+    ),
     "disks": (
         "A cloud disk",
         "disks.py",
@@ -381,7 +392,9 @@ def measured(facts_by_row):
     """When, at which commit and where the rows of a table were measured. Rows that differ from most are named."""
     runs = {}
     for row, facts in facts_by_row.items():
-        runs.setdefault("on {when:.10}, at commit {commit} ({machine}).".format(**facts), []).append(f'"{row}"')
+        run = "on {when:.10}, at commit {commit} ({machine})".format(**facts)
+        run += ", with the cloud disk." if facts.get("slow disk") == "cloud" else "."
+        runs.setdefault(run, []).append(f'"{row}"')
     if not runs:
         return "Not measured yet."
 

@@ -24,6 +24,7 @@ from measure import Skipped, harness
 
 import kafka_java  # in the path since measure was imported
 import kafka_wire
+import slow_disk
 from cluster import DIRECT, PEERS, Cluster
 
 # The heap and the collector of kafka-server-start.sh. The last option keeps compiler threads alive, so that their time
@@ -72,7 +73,7 @@ def redis_server(folder):
 
 
 @contextlib.contextmanager
-def redis(folder):
+def redis(folder, synced=False):
     program, port = redis_server(folder), measure.free_port()
     place = os.path.join(folder, "redis")
     os.mkdir(place)
@@ -90,7 +91,7 @@ def redis(folder):
             "--appendonly",
             "yes",
             "--appendfsync",
-            "everysec",
+            "always" if synced else "everysec",
             "--auto-aof-rewrite-percentage",
             "0",
             "--daemonize",
@@ -106,14 +107,22 @@ def redis(folder):
 
 
 @contextlib.contextmanager
-def nats(folder):
+def nats(folder, synced=False):
     program = shutil.which("nats-server") or shutil.which("nats-server", path="/usr/sbin")
     if program is None:
         raise Skipped("no nats-server here (apt-get install nats-server)")
     place, port = os.path.join(folder, "nats"), measure.free_port()
+    args = [program, "-js", "-sd", place, "-a", "127.0.0.1", "-p", str(port)]
     os.mkdir(place)
     try:
-        with server([program, "-js", "-sd", place, "-a", "127.0.0.1", "-p", str(port)], port) as running:
+        if synced:
+            args += ["-c", os.path.join(place, "synced.conf")]
+            with open(args[-1], "w", encoding="ascii") as file:
+                file.write("jetstream { sync_interval: always }\n")
+            if subprocess.run([*args, "-t"], capture_output=True, check=False).returncode != 0:
+                raise Skipped(f"{program} cannot sync each write: that needs NATS 2.10 or later")
+
+        with server(args, port) as running:
             yield running
     finally:
         shutil.rmtree(place, ignore_errors=True)
@@ -292,10 +301,9 @@ class StreamIt(Servers):
 
 
 class SlowStreamIt(StreamIt):
-    """Each of its syncs takes 2 ms longer."""
-
     def __init__(self, folder, count):
-        super().__init__(folder, count, prefix=measure.slow_disk())
+        place = slow_disk.place(folder)
+        super().__init__(place.folder, count, prefix=place.prefix)
 
 
 class Kafka(Servers):
