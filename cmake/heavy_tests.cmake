@@ -12,7 +12,6 @@ set(STREAMIT_HEAVY_TESTS
   cluster_disks
   cluster_doctor
   cluster_gray
-  cluster_http_forwarder
   cluster_schemas
   cluster_waits
   groups_coordinator
@@ -29,10 +28,8 @@ set(STREAMIT_HEAVY_TESTS
   integration_compaction
   integration_console_browser
   integration_dev
-  integration_dump
   integration_epochs
   integration_recover
-  integration_storage_move
   kafka_forwarder_faults
   kafka_metadata
   kafka_mirror_faults
