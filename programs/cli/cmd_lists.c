@@ -15,7 +15,8 @@
 #include "streamit/minmax.h"
 
 enum { OPT_QUIET = CLI_OPT_OWN, OPT_SORT };
-enum { FIGURES_WAIT_MS = 5000, COLUMNS_MAX = 8, FEW_TOPICS = 32 };
+enum { FIGURES_WAIT_MS = 5000, COLUMNS_MAX = 8 };
+enum { FEW_TOPICS = 32, SMALL_PART = 4 };
 enum { OUTAGE_WAIT_MS = 2000 /* for one figure, if the list is incomplete */ };
 
 struct listing;
@@ -41,7 +42,7 @@ struct listing {
     struct cli *cli;
     const struct list_kind *kind;
     json_t **rows; /* borrowed: those that match a pattern */
-    size_t count;
+    size_t count, total; /* of these, and of all rows */
     uint64_t due_us;
     const char *incomplete;   /* why items may be missing, or NULL */
     json_t *partition_counts; /* for groups: by the name of the topic */
@@ -224,7 +225,7 @@ static int list_run(struct cli *cli, int argc, char **argv, const struct list_ki
         return cli_error(rc, &err);
     }
 
-    struct listing list = {.cli = cli, .kind = kind};
+    struct listing list = {.cli = cli, .kind = kind, .total = json_array_size(all)};
     if (err.msg[0] != '\0') {
         list.incomplete = err.msg;
     }
@@ -276,21 +277,18 @@ static int topics_list(const struct cli *cli, json_t *rows, struct sti_err *err)
     return STI_OK;
 }
 
-/* Take the sizes that one node knows. For a few topics, their descriptions cost less. */
+/* Take the sizes that one node knows. It measures all topics, so for a small part of them their
+ * descriptions cost less. Those also follow a failure. */
 static int topics_prepare(struct listing *list, struct sti_err *err)
 {
     Streamit__V1__ListTopicsRequest request = STREAMIT__V1__LIST_TOPICS_REQUEST__INIT;
     json_t *response;
 
-    if (list->count <= FEW_TOPICS) {
-        return STI_OK;
-    }
-
     request.sizes = true;
-    int rc =
-        cli_try_call(list->cli, "ListTopics", &request.base, STI_CALL_IDEMPOTENT, &response, err);
-    if (rc != STI_OK) {
-        return rc;
+    if (list->count <= FEW_TOPICS || list->count < list->total / SMALL_PART ||
+        cli_try_call(list->cli, "ListTopics", &request.base, STI_CALL_IDEMPOTENT, &response, err) !=
+            STI_OK) {
+        return STI_OK;
     }
 
     const json_t *topics = json_object_get(response, "topics");

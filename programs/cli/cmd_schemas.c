@@ -172,9 +172,13 @@ static json_t *subjects_count(struct job *job)
         char path[PATH_SIZE];
         (void)snprintf(path, sizeof path, "schemas?offset=%zu&limit=%d", offset, PAGE_VERSIONS);
         int rc = request(job, NULL, path, NULL, NULL);
+        if (rc != STI_OK) {
+            json_object_clear(counted);
+            break;
+        }
 
         /* A registry that ignores the offset repeats its page. */
-        size_t count = rc == STI_OK ? json_array_size(job->response) : 0;
+        size_t count = json_array_size(job->response);
         if (count == 0 || json_equal(page, job->response)) {
             break;
         }

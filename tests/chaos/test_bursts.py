@@ -2,7 +2,9 @@
 """Power cuts while bursts move the partitions between the journal and syncs of their own. Every acknowledged record
 must be at its offset afterwards.
 
-All batches are small enough for the journal, and no segment rolls. So only a busy disk makes a node sync a segment."""
+All batches are small enough for the journal, no segment rolls, and no process writes enough to fill the journal. A
+node syncs a segment because its disk is busy, or because it has joined waiting batches into a large append. An
+overloaded machine may send a burst too slowly for either; its cut does not count."""
 
 import contextlib
 import os
@@ -20,20 +22,21 @@ from machine import Machine
 CUTS = 40 if harness.FULL else 4
 PARTITIONS = 2
 SIZE, BURST = 15_000, 200
-SEGMENT_SYNCS, JOURNAL_SYNCS = "streamit_storage_syncs_total", "streamit_storage_journal_syncs_total"
 
 
 class Writer:
     """Has a batch for each record, and many of them in flight. It repeats nothing."""
 
     def __init__(self, node, acked):
-        self.acked = acked
+        self.acked, self.errors = acked, []
         options = {"batch.num.messages": 1, "linger.ms": 0, "retries": 0, "log_level": 0}
         self.producers = [confluent_kafka.Producer({"bootstrap.servers": node.kafka, **options}) for _ in range(4)]
 
     def _on_result(self, error, message):
         if error is None:
             self.acked[message.partition(), message.offset()] = message.value()
+        else:
+            self.errors.append(error)
 
     def send(self, count):
         for number in range(count):
@@ -43,6 +46,10 @@ class Writer:
     def wait(self):
         for producer in self.producers:
             assert producer.flush(harness.WAIT_S) == 0
+        assert not self.errors, self.errors
+
+    def is_idle(self):
+        return not any([producer.flush(0) for producer in self.producers])
 
     def close(self):
         for producer in self.producers:
@@ -52,16 +59,8 @@ class Writer:
 
 @unittest.skipUnless(faultfs.available(), "no fault layer in this build")
 class Bursts(harness.TestCase):
-    def syncs(self, work):
-        """Those of segments and of the journal, during the work."""
-
-        def counts():
-            metrics = self.host.metrics().items()
-            return [sum(n for key, n in metrics if key.startswith(name)) for name in (SEGMENT_SYNCS, JOURNAL_SYNCS)]
-
-        before = counts()
-        work()
-        return [after - earlier for after, earlier in zip(counts(), before, strict=True)]
+    def segment_syncs(self):
+        return sum(n for name, n in self.host.metrics().items() if name.startswith("streamit_storage_syncs_total"))
 
     def stored(self):
         found = {}
@@ -73,15 +72,28 @@ class Bursts(harness.TestCase):
                     offset = records[-1].offset + 1
         return found
 
-    def change_sides(self, writer):
-        """To the segments, and back to the journal."""
+    def leave_journal(self, writer):
+        """Start a burst, and return whether it has made the node sync a segment."""
+        writer.send(PARTITIONS * len(writer.producers))
+        writer.wait()
 
-        def send(count):
-            writer.send(count)
+        before = self.segment_syncs()
+        writer.send(BURST)
+        harness.until(
+            "a segment is synced, or the burst ends", lambda: self.segment_syncs() > before or writer.is_idle()
+        )
+        return self.segment_syncs() > before
+
+    def return_to_journal(self, writer):
+        def uses_journal():
+            before = self.segment_syncs()
+            writer.send(1)
             writer.wait()
+            return self.segment_syncs() == before
 
-        harness.until("a burst is synced in its segments", lambda: self.syncs(lambda: send(BURST))[0] >= PARTITIONS)
-        harness.until("single records use the journal again", lambda: self.syncs(lambda: send(1)) == [0, 1])
+        writer.wait()
+        harness.until("a single record uses the journal", uses_journal)
+        writer.send(BURST // 20)
 
     def test_no_acknowledged_record_is_lost(self):
         rng, acked = random.Random(harness.seed()), {}
@@ -89,26 +101,28 @@ class Bursts(harness.TestCase):
         self.nodes, self.host = cluster.nodes.values(), cluster.nodes[1]
         machine = Machine(self.host, self.folder)
         self.addCleanup(machine.close)
-        machine.layer.rule("sync", path="storage_mmap/journal.?", delay_us=10_000)
+        machine.layer.rule("sync", path="storage_mmap/journal.?", delay_us=100_000)
         machine.layer.rule("sync", path="storage_mmap/t-?/*.log", delay_us=30_000)
 
         cluster.start()
         self.cli(self.host, "topic", "create", "t", "--partitions", PARTITIONS, "--config", "segment.bytes=1G")
-        for cut in range(CUTS):
+        changes = 0
+        for cut in range(5 * CUTS):
             with contextlib.closing(Writer(self.host, acked)) as writer:
-                if cut == 0:
-                    self.change_sides(writer)
-
-                writer.send(PARTITIONS * len(writer.producers))
-                writer.wait()
-                writer.send(BURST)
-                time.sleep(rng.uniform(0.01, 0.15))
+                if self.leave_journal(writer):
+                    changes += 1
+                    if changes % 2 == 0:
+                        self.return_to_journal(writer)
+                time.sleep(rng.uniform(0, 0.15))
                 self.host.kill()
 
             machine.lose_power(rng)
             self.host.start().wait_ready()
             stored = self.stored()
             self.assertEqual([place for place, value in acked.items() if stored.get(place) != value], [], f"cut {cut}")
+            if changes == CUTS:
+                return
+        self.fail(f"only {changes} bursts have left the journal")
 
 
 if __name__ == "__main__":

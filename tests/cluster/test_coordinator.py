@@ -8,7 +8,7 @@ import time
 import grpc_client
 import harness
 from cluster import ClusterCase
-from grpc_client import pb
+from grpc_client import Client, pb
 from group_member import SESSION_MS, Caller, Member, Once, Refused, Worker, wait_settled, wrong
 
 ROUNDS = 100 if harness.FULL else 5
@@ -279,9 +279,20 @@ class Lists(ClusterCase):
         self.assertEqual(self.cli(cluster.servers, "group", "list", "--quiet").out.split(), groups)
         self.assertNotIn("incomplete", cluster.ask("group", "list"))
 
+        def has_sizes():
+            with Client(cluster[3]) as client:
+                return [
+                    each.HasField("bytes") for each in client.api.ListTopics(pb.ListTopicsRequest(sizes=True)).topics
+                ]
+
+        for name, partitions in ("u", 1), ("v", 3):
+            self.cli(cluster.servers, "topic", "create", name, "--partitions", partitions, "--replication", 3)
+        harness.until("node 3 knows all sizes", lambda: all(has_sizes()))
+
         for node_id in 1, 2:
             cluster[node_id].kill()
         cluster[3].wait_log("contact_lost")
+        harness.until("node 3 knows no size", lambda: not any(has_sizes()))
 
         for noun in "group", "transaction":
             result = self.cli(cluster.servers, "--json", noun, "list")

@@ -130,7 +130,10 @@ class Listing(ManyCase):
             )
 
         def sizes(pattern):
-            return {row["name"]: row["bytes"] for row in self.do(f"topic list --json {pattern}").json["topics"]}
+            return {
+                row["name"]: row["bytes"]
+                for row in self.do(f"topic list --json --timeout-ms 60000 {pattern}").json["topics"]
+            }
 
         described = sizes("t[01]?") | sizes("t[23]?")
         self.assertEqual([described[name] > 0 for name in names], [number % 3 > 0 for number in range(40)])

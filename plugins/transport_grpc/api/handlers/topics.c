@@ -495,6 +495,7 @@ static void query_post(struct rpc_call *rpc, const ProtobufCMessageDescriptor *d
 
 struct measurement {
     int32_t node_id;
+    bool leads; /* this node knows the end of a partition that it leads */
     Streamit__V1__TopicSummary *summary;
 };
 
@@ -510,7 +511,7 @@ static bool is_in_sync(const struct sti_partition_info *partition, int32_t node_
 
 static void gather_size(void *arg, const struct sti_topic_info *topic)
 {
-    const struct measurement *measurement = arg;
+    struct measurement *measurement = arg;
     uint64_t bytes = 0;
 
     for (size_t i = 0; i < topic->partition_count; i++) {
@@ -518,6 +519,7 @@ static void gather_size(void *arg, const struct sti_topic_info *topic)
             return;
         }
         bytes += topic->partitions[i]->bytes;
+        measurement->leads |= topic->partitions[i]->leader == measurement->node_id;
     }
 
     measurement->summary->known_bytes_case = STREAMIT__V1__TOPIC_SUMMARY__KNOWN_BYTES_BYTES;
@@ -529,14 +531,20 @@ static void gather_size(void *arg, const struct sti_topic_info *topic)
 static void sizes_add(const struct gather *g)
 {
     struct rpc_api *api = g->rpc->api;
+    struct measurement measurement = {.node_id = api->host->node->node_id};
     struct sti_err err;
     int rc = STI_OK;
 
     for (size_t i = 0; i < g->count && (rc == STI_OK || rc == STI_E_UNKNOWN_TOPIC); i++) {
-        struct measurement measurement = {api->host->node->node_id, g->topics[i]};
+        measurement.summary = g->topics[i];
         sti_err_clear(&err);
         rc = rpc_broker(api)->describe_topic(api->broker.self, &g->rpc->request, g->topics[i]->name,
                                              gather_size, &measurement, &err);
+    }
+
+    /* A follower that is cut off still finds itself in sync. Only a leader notices that. */
+    for (size_t i = 0; i < g->count && !measurement.leads; i++) {
+        g->topics[i]->known_bytes_case = STREAMIT__V1__TOPIC_SUMMARY__KNOWN_BYTES__NOT_SET;
     }
 }
 
