@@ -32,6 +32,7 @@ class Replay:
     synced: bool = False
     bytes_max: float = 300e6  # of the values on all nodes together; this ends a load before its time
     warm_up_s: float = 0.3  # in each turn
+    request_batches: int = REQUEST_BATCHES
 
 
 SMALL = Replay("small", "batches of 200 B", warm_up_s=2)  # a JVM compiles what it has called many times
@@ -51,12 +52,12 @@ def new_topic(servers, load):
 
 
 def command(servers, topic, load, seconds, bytes_max):
-    """A connection has REQUEST_BATCHES partitions with the same leader."""
+    """A connection has a partition for each batch of a request. They have the same leader."""
     rows, connections = servers.partitions(topic), []
     for node, address in servers.addresses.items():
         led = sorted(row["partition_index"] for row in rows if row["leader_id"] == node)
-        for first in range(0, len(led), REQUEST_BATCHES):
-            connections.append(f"{address}:{','.join(map(str, led[first : first + REQUEST_BATCHES]))}")
+        for first in range(0, len(led), load.request_batches):
+            connections.append(f"{address}:{','.join(map(str, led[first : first + load.request_batches]))}")
 
     limits = [load.in_flight, int(seconds * 1000), int(bytes_max / len(servers.addresses))]
     return [measure.program("raw_replay"), topic, load.batch_records, load.size, *limits, *connections]

@@ -47,8 +47,12 @@ def clean_up(*command: str | Path) -> None:
 @contextlib.contextmanager
 def mounted(folder: str, file_system: str, volume: Volume) -> Iterator[Mounted]:
     program = measure.program("raw_cloud_disk")
-    if not measure.has_cloud_disk():
+    if os.geteuid() != 0 or not os.path.exists("/dev/fuse") or not os.path.exists(program):
         raise measure.Skipped("the cloud disk needs root, /dev/fuse, and a build with libfuse3-dev")
+
+    available_mb = int(measure.field("/proc/meminfo", "MemAvailable").split()[0]) // 1000
+    if available_mb < 2 * volume.megabytes:
+        raise measure.Skipped(f"the cloud disk and its page cache need {2 * volume.megabytes:,} MB of memory")
 
     with contextlib.ExitStack() as stack:
         top = Path(tempfile.mkdtemp(dir=folder))

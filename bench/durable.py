@@ -1,7 +1,7 @@
 """What it costs to sync before each acknowledgement, beside a Kafka that syncs nothing: `run.py --rows durable`.
 
     wire    StreamIt with flush.policy=commit, its default     other          the same with the build of --beside
-    slow    the same, and each sync takes 2 ms longer          other_slow
+    slow    the same on the disk of slow_disk.py               other_slow
     kafka   Kafka with its defaults. It waits for no sync, so its figure counts for both disks.
 
 Each load of StreamIt gets a new node, so that no background sync of an earlier load disturbs it. Kafka keeps running,

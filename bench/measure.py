@@ -2,6 +2,7 @@
 
 import collections
 import contextlib
+import dataclasses
 import glob
 import json
 import os
@@ -46,7 +47,13 @@ class Skipped(Exception):
 # ---- processes
 
 
-Workplace = collections.namedtuple("Workplace", "folder mounts")  # `mounts` is an ExitStack
+@dataclasses.dataclass(frozen=True)
+class Workplace:
+    folder: str
+    mounts: contextlib.ExitStack
+    slow_disks: dict[int, str | None]  # the mounted cloud disks, by their number of nodes; None: it has failed
+
+
 workplaces: list[Workplace] = []  # that of the current run
 
 
@@ -61,7 +68,7 @@ def workplace(parent=None):
     with tempfile.TemporaryDirectory(prefix="streamit-bench-", dir=parent) as folder:
         try:
             with contextlib.ExitStack() as mounts:
-                workplaces.append(Workplace(folder, mounts))
+                workplaces.append(Workplace(folder, mounts, {}))
                 yield folder
         finally:
             workplaces.pop()
@@ -154,11 +161,6 @@ def program(name):
 def raw(name, *args):
     """One of the limit programs."""
     return run_json([program(name), *args])
-
-
-def has_cloud_disk():
-    needed = "/dev/fuse", "/dev/loop-control", program("raw_cloud_disk")
-    return os.geteuid() == 0 and all(map(os.path.exists, needed))
 
 
 def free_port():
@@ -378,7 +380,7 @@ def machine(folder):
         ),
         ("kernel", f"{platform.system()} {platform.release()}"),
         ("file system", file_system(folder)),
-        ("slow disk", "cloud" if has_cloud_disk() else "library"),
+        ("slow disk", "cloud" if any(any(each.slow_disks.values()) for each in workplaces) else "library"),
         ("commit", commit()),
         ("when", time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime())),
     ]

@@ -239,8 +239,9 @@ SERVICES = {
         "race.py",
         "Here each system makes the same promise: Kafka has `flush.messages=1`, NATS `sync_interval: always`, and Redis\n"
         "`appendfsync always`. Each has one node, and gets records of 1 KB. StreamIt and Kafka get replayed requests with\n"
-        "batches of 16 KB for 12 partitions, and of 1 MB for one and four. NATS and Redis get a command for each record, with\n"
-        "64 or 4,096 in flight. A figure is a median of 3 rounds; the time of a single record is a mean within its round.",
+        "batches of 16 KB over three connections with four partitions each, and with batches of 1 MB over one or eight\n"
+        "connections with one partition each. NATS and Redis get a command for each record of one stream, over one or 32\n"
+        "connections. A figure is a median of 3 rounds; the time of a single record is a mean within its round.",
     ),
     "disks": (
         "A cloud disk",
@@ -393,7 +394,7 @@ def measured(facts_by_row):
     runs = {}
     for row, facts in facts_by_row.items():
         run = "on {when:.10}, at commit {commit} ({machine})".format(**facts)
-        run += ", with the cloud disk." if facts.get("slow disk") == "cloud" else "."
+        run += ". The slow disk was the cloud disk." if facts.get("slow disk") == "cloud" else "."
         runs.setdefault(run, []).append(f'"{row}"')
     if not runs:
         return "Not measured yet."

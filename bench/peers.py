@@ -302,7 +302,7 @@ class StreamIt(Servers):
 
 class SlowStreamIt(StreamIt):
     def __init__(self, folder, count):
-        place = slow_disk.place(folder)
+        place = slow_disk.place(folder, count)
         super().__init__(place.folder, count, prefix=place.prefix)
 
 

@@ -4,8 +4,8 @@
     ninja -C build programs bench_tools && bench/race.py [--write]
 
 Kafka has flush.messages=1, NATS has sync_interval=always, and Redis has appendfsync=always. Each system gets records of
-1 KB in several batch sizes, and its best median counts. NATS and Redis have no batches, so their window varies instead.
-NATS needs version 2.10 or later on PATH.
+1 KB in several batch sizes, and its best median counts. NATS and Redis have no batches, so they get many commands
+at once. NATS needs version 2.10 or later on PATH.
 """
 
 import collections
@@ -16,6 +16,7 @@ import statistics
 import sys
 import tempfile
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 
 import measure  # first: it sets the path
 
@@ -28,13 +29,13 @@ import report
 SETTINGS = "Each system has one node, and syncs before it acknowledges. A figure is a median of its rounds."
 SECONDS, BYTES_MAX = 1.5, 400e6
 SIZE = disks.SIZE
-WINDOWS = 64, 4096
-PILOT_RECORDS = 200
+CONNECTIONS, WINDOW = 32, 64  # of NATS and Redis; the window is that of each connection
+PILOT_RECORDS = 20  # of each connection
 
 SMALL = dataclasses.replace(disks.FEW, title="16 KB", in_flight=20, synced=True)
 SINGLE = dataclasses.replace(SMALL, title="single", batch_records=1, partitions=1, in_flight=1, warm_up_s=2)
 LARGE = dataclasses.replace(SMALL, title="1 MB", batch_records=1000, partitions=1, in_flight=5)
-LOADS = SINGLE, SMALL, LARGE, dataclasses.replace(LARGE, title="1 MB, 4 partitions", partitions=4)
+LOADS = SINGLE, SMALL, LARGE, dataclasses.replace(LARGE, title="1 MB, 8 connections", partitions=8, request_batches=1)
 
 Run = Callable[[], float]  # gives records per second
 Rates = dict[str, dict[str, float]]  # by system and load
@@ -50,15 +51,19 @@ def replay(servers: peers.Servers, load: capacity.Replay) -> float:
     return float(result["records"] / result["seconds"])
 
 
-def commands(name: str, folder: str, window: int) -> float:
+def commands(name: str, folder: str, connections: int, window: int) -> float:
     """A short load warms the server up, and tells how many records fit into the time."""
-    with peers.SERVERS[name.lower()](folder, synced=True) as server:
+    with peers.SERVERS[name.lower()](folder, synced=True) as server, ThreadPoolExecutor(connections) as pool:
 
-        def rate(records: float) -> float:
-            result = measure.raw("raw_peer", name.lower(), server.port, SIZE, int(records), window)
-            return float(result["records_per_s"])
+        def send(records: int) -> float:
+            return float(measure.raw("raw_peer", name.lower(), server.port, SIZE, records, window)["seconds"])
 
-        return rate(min(rate(PILOT_RECORDS) * SECONDS, BYTES_MAX / SIZE))
+        def rate(records: int) -> float:
+            return records * connections / max(pool.map(send, [records] * connections))
+
+        send(1)  # creates the stream
+        wanted = min(rate(PILOT_RECORDS) * SECONDS, BYTES_MAX / SIZE)
+        return rate(max(PILOT_RECORDS, int(wanted / connections)))
 
 
 def players(stack: contextlib.ExitStack, folder: str) -> dict[tuple[str, str], Run]:
@@ -73,32 +78,29 @@ def players(stack: contextlib.ExitStack, folder: str) -> dict[tuple[str, str], R
         for servers in ours, kafka:
             runs[servers.name, load.title] = functools.partial(replay, servers, load)
     for name in "NATS", "Redis":
-        for window in 1, *WINDOWS:
-            title = SINGLE.title if window == 1 else f"{window:,} in flight"
-            runs[name, title] = functools.partial(commands, name, folder, window)
+        runs[name, SINGLE.title] = functools.partial(commands, name, folder, 1, 1)
+        runs[name, "one connection"] = functools.partial(commands, name, folder, 1, WINDOW)
+        runs[name, f"{CONNECTIONS} connections"] = functools.partial(commands, name, folder, CONNECTIONS, WINDOW)
     return runs
 
 
 def race(folder: str, rounds: int) -> Rates:
-    samples, skipped = collections.defaultdict(list), set()
+    """A missing peer ends the run, because it could be the best one."""
+    with peers.nats(folder, synced=True), peers.redis(folder, synced=True):
+        pass
+
+    samples = collections.defaultdict(list)
     with contextlib.ExitStack() as stack:
         runs = players(stack, folder)
         for _ in range(rounds):
-            for (system, load), run in runs.items():
-                if system in skipped:
-                    continue
+            for key, run in runs.items():
                 measure.run(["sync", "--file-system", folder])
-                try:
-                    samples[system, load].append(run())
-                except measure.Skipped as why:
-                    print(f"bench: {why}", file=sys.stderr)
-                    skipped.add(system)
+                samples[key].append(run())
 
     rates: Rates = collections.defaultdict(dict)
     for (system, load), values in samples.items():
-        if values:
-            print(f"  {system}, {load}: {[round(value) for value in values]} records/s", file=sys.stderr)
-            rates[system][load] = statistics.median(values)
+        print(f"  {system}, {load}: {[round(value) for value in values]} records/s", file=sys.stderr)
+        rates[system][load] = statistics.median(values)
     return rates
 
 

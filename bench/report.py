@@ -24,7 +24,7 @@ class Report:
 
     def __init__(self, name, title, settings, folder, write):
         self.name, self.title, self.settings, self.write = name, title, settings, write
-        self.facts = dict(measure.machine(folder))
+        self.folder = folder
         self._figures = []
 
     @contextlib.contextmanager
@@ -42,6 +42,6 @@ class Report:
 
     def _publish(self, name, part):
         entry = run.stored(self.name, {"facts": {}, "rows": {}})
-        entry["facts"][name], entry["rows"][name] = self.facts, part
+        entry["facts"][name], entry["rows"][name] = dict(measure.machine(self.folder)), part
 
         run.publish(self.name, self.title, self.settings, *page.report_table(entry), entry)

@@ -2,15 +2,15 @@
 sync 2 ms longer."""
 
 import dataclasses
-import functools
 import os
+import sys
 import tempfile
 
 import measure  # first: it sets the path
 
 import cloud_disk
 
-VOLUME = cloud_disk.Volume(megabytes=6000)  # memory is taken only for what is written
+SPARE_MB, NODE_MB = 2000, 1000
 
 
 @dataclasses.dataclass(frozen=True)
@@ -19,15 +19,24 @@ class Place:
     prefix: tuple[str, ...] = ()  # what stands before a command that uses the folder
 
 
-@functools.cache
-def _volume(workplace: measure.Workplace) -> str:
-    return workplace.mounts.enter_context(cloud_disk.mounted(workplace.folder, "ext4", VOLUME)).path
+def mount(workplace: measure.Workplace, nodes: int) -> str | None:
+    """One volume has the bandwidth and the IOPS of those of all nodes together."""
+    one = cloud_disk.Volume()
+    volume = cloud_disk.Volume(SPARE_MB + nodes * NODE_MB, one.latency_us, nodes * one.mb_per_s, nodes * one.iops)
+    try:
+        return workplace.mounts.enter_context(cloud_disk.mounted(workplace.folder, "ext4", volume)).path
+    except (measure.Skipped, measure.Failure, OSError) as why:
+        print(f"bench: a library delays the syncs of the slow disk: {why}", file=sys.stderr)
+        return None
 
 
-def place(parent: str) -> Place:
-    """A new folder. All those of a run share one cloud disk; without that, it is in `parent`."""
-    if measure.workplaces and measure.has_cloud_disk():
-        return Place(tempfile.mkdtemp(dir=_volume(measure.workplaces[-1])))
+def place(parent: str, nodes: int = 1) -> Place:
+    """A new folder for a cluster of this size. Without the cloud disk, it is in `parent`."""
+    for workplace in measure.workplaces:
+        if nodes not in workplace.slow_disks:
+            workplace.slow_disks[nodes] = mount(workplace, nodes)
+        if path := workplace.slow_disks[nodes]:
+            return Place(tempfile.mkdtemp(dir=path))
 
     library = measure.program("libslow_disk.so")
     if not os.path.exists(library):  # the loader would only warn
