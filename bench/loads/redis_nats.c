@@ -53,9 +53,12 @@ struct wire {
     const char *ack;
 };
 
+/* The inbox has the process ID, so that several programs can write at once. */
+static char nats_inbox[32], nats_record[64];
+
 static const struct wire wires[] = {
     {"redis", "*5\r\n$4\r\nXADD\r\n$5\r\nbench\r\n$1\r\n*\r\n$1\r\nv\r\n$", "$"},
-    {"nats", "PUB bench _INBOX.raw ", "MSG "},
+    {"nats", nats_record, "MSG "},
 };
 
 static struct {
@@ -248,13 +251,15 @@ static void make_nats_stream(void)
     flush();
     expect("PONG");
 
-    int len =
-        snprintf(request, sizeof request,
-                 "SUB _INBOX.raw 1\r\nPUB $JS.API.STREAM.CREATE.bench _INBOX.raw %zu\r\n%s\r\n",
-                 sizeof stream - 1, stream);
+    (void)snprintf(nats_inbox, sizeof nats_inbox, "_INBOX.%d", (int)getpid());
+    (void)snprintf(nats_record, sizeof nats_record, "PUB bench %s ", nats_inbox);
+
+    int len = snprintf(request, sizeof request,
+                       "SUB %s 1\r\nPUB $JS.API.STREAM.CREATE.bench %s %zu\r\n%s\r\n", nats_inbox,
+                       nats_inbox, sizeof stream - 1, stream);
     put(request, (size_t)len);
     flush();
-    expect("MSG _INBOX.raw");
+    expect("MSG _INBOX.");
 }
 
 static void open_connection(const char *name, uint16_t port)
