@@ -241,7 +241,8 @@ SERVICES = {
         "`appendfsync always`. Each has one node, and gets records of 1 KB. StreamIt and Kafka get replayed requests with\n"
         "batches of 16 KB over three connections with four partitions each, and with batches of 1 MB over one or eight\n"
         "connections with one partition each. NATS and Redis get a command for each record of one stream, over one or 32\n"
-        "connections. A figure is a median of 3 rounds; the time of a single record is a mean within its round.",
+        "connections, each from a process on the same cores. A figure is a median of 3 rounds; the time of a single record is\n"
+        "a mean within its round. The peers are Kafka 4.4, NATS 2.15 and Redis 7.0.",
     ),
     "disks": (
         "A cloud disk",
