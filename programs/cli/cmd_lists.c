@@ -1,7 +1,7 @@
 /* cmd_lists.c -- `topic list` and `group list`.
  *
  * Both get the names first, and then describe many items at a time for their sizes or lag. A topic
- * needs no description if the first node knows its size. The lag that coordinators keep for the
+ * needs no description if the first node leads all of it. The lag that coordinators keep for the
  * metrics would be cheaper, but is out of date for idle groups.
  * A description that fails, or for which no time is left, costs only the figures of its own row.
  */

@@ -279,20 +279,23 @@ class Lists(ClusterCase):
         self.assertEqual(self.cli(cluster.servers, "group", "list", "--quiet").out.split(), groups)
         self.assertNotIn("incomplete", cluster.ask("group", "list"))
 
-        def has_sizes():
+        def with_sizes():
             with Client(cluster[3]) as client:
-                return [
-                    each.HasField("bytes") for each in client.api.ListTopics(pb.ListTopicsRequest(sizes=True)).topics
-                ]
+                topics = client.api.ListTopics(pb.ListTopicsRequest(sizes=True)).topics
+            return {topic.name for topic in topics if topic.HasField("bytes")}
 
-        for name, partitions in ("u", 1), ("v", 3):
-            self.cli(cluster.servers, "topic", "create", name, "--partitions", partitions, "--replication", 3)
-        harness.until("node 3 knows all sizes", lambda: all(has_sizes()))
+        def led():
+            leaders = {name: cluster.ask("topic", "describe", name)["partitions"][0]["leader"] for name in "tuvw"}
+            return {name for name, leader in leaders.items() if leader == 3}
+
+        for name in "uvw":
+            self.cli(cluster.servers, "topic", "create", name, "--partitions", 1, "--replication", 3)
+        harness.until("node 3 gives the sizes of the topics that it leads", lambda: with_sizes() & set("tuvw") == led())
 
         for node_id in 1, 2:
             cluster[node_id].kill()
         cluster[3].wait_log("contact_lost")
-        harness.until("node 3 knows no size", lambda: not any(has_sizes()))
+        harness.until("node 3 knows no size", lambda: not with_sizes())
 
         for noun in "group", "transaction":
             result = self.cli(cluster.servers, "--json", noun, "list")

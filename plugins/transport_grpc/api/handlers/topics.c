@@ -495,31 +495,21 @@ static void query_post(struct rpc_call *rpc, const ProtobufCMessageDescriptor *d
 
 struct measurement {
     int32_t node_id;
-    bool leads; /* this node knows the end of a partition that it leads */
     Streamit__V1__TopicSummary *summary;
 };
 
-static bool is_in_sync(const struct sti_partition_info *partition, int32_t node_id)
-{
-    for (uint32_t i = 0; i < partition->isr_count; i++) {
-        if (partition->isr[i] == node_id) {
-            return partition->leader >= 0 && partition->log_end >= 0;
-        }
-    }
-    return false;
-}
-
+/* A follower's size can differ from its leader's, for example after a copy that began later. */
 static void gather_size(void *arg, const struct sti_topic_info *topic)
 {
-    struct measurement *measurement = arg;
+    const struct measurement *measurement = arg;
     uint64_t bytes = 0;
 
     for (size_t i = 0; i < topic->partition_count; i++) {
-        if (!is_in_sync(topic->partitions[i], measurement->node_id)) {
+        const struct sti_partition_info *partition = topic->partitions[i];
+        if (partition->leader != measurement->node_id || partition->log_end < 0) {
             return;
         }
-        bytes += topic->partitions[i]->bytes;
-        measurement->leads |= topic->partitions[i]->leader == measurement->node_id;
+        bytes += partition->bytes;
     }
 
     measurement->summary->known_bytes_case = STREAMIT__V1__TOPIC_SUMMARY__KNOWN_BYTES_BYTES;
@@ -540,11 +530,6 @@ static void sizes_add(const struct gather *g)
         sti_err_clear(&err);
         rc = rpc_broker(api)->describe_topic(api->broker.self, &g->rpc->request, g->topics[i]->name,
                                              gather_size, &measurement, &err);
-    }
-
-    /* A follower that is cut off still finds itself in sync. Only a leader notices that. */
-    for (size_t i = 0; i < g->count && !measurement.leads; i++) {
-        g->topics[i]->known_bytes_case = STREAMIT__V1__TOPIC_SUMMARY__KNOWN_BYTES__NOT_SET;
     }
 }
 
