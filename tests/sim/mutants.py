@@ -589,8 +589,9 @@ MUTANTS = [
     (
         173,
         GATEWAY_PUBLISH,
-        "record->is_done = true; record->offset = offset++;",
-        "record->is_done = !MUTANT(173) || count > 1 || record->offset >= 0; record->offset = offset++;",
+        "record_finish(client, record); record->offset = offset++;",
+        "if (!MUTANT(173) || count > 1 || record->offset >= 0) { record_finish(client, record); }"
+        " record->offset = offset++;",
     ),
     # A publisher that had to wait is told when it can continue.
     (
