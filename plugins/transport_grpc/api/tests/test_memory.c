@@ -626,6 +626,7 @@ static void test_queries_end_when_their_caller_has_gone(void **state)
 
     ADD("\x0a\x01t", 1);
     for (int lists = 0; lists < 2; lists++) {
+        request_len = lists ? 0 : request_len; /* a list names no topic */
         occupy(&api->fair_queue, true);
         struct call *gone = start("10.0.0.1:1", lists ? "ListTopics" : "DescribeTopic");
         struct call *open = start("10.0.0.1:1", lists ? "ListTopics" : "DescribeTopic");
