@@ -379,7 +379,7 @@ class Server(threading.Thread):
     ACKS = {"redis": b"$15\r\n1526919030474-0\r\n", "nats": b'MSG _INBOX.raw 1 27\r\n{"stream":"bench","seq":12}\r\n'}
     HEADS = {
         "redis": b"*5\r\n$4\r\nXADD\r\n$5\r\nbench\r\n$1\r\n*\r\n$1\r\nv\r\n$%d\r\n",
-        "nats": b"PUB bench _INBOX.raw %d\r\n",
+        "nats": b"PUB bench INBOX %d\r\n",
     }
 
     def __init__(self, kind, size, stall_after=0, stall_s=0, answer=None):
@@ -396,8 +396,9 @@ class Server(threading.Thread):
         with self.listener, self.listener.accept()[0] as client, client.makefile("rb") as stream:
             if self.kind == "nats":
                 for mark, answer in ((b"PING", b"PONG\r\n"), (b"{", self.ACKS["nats"])):
-                    while not stream.readline().startswith(mark):
-                        pass
+                    while not (line := stream.readline()).startswith(mark):
+                        if line.startswith(b"SUB "):
+                            head = head.replace(b"INBOX", line.split()[1])
                     client.sendall(answer)
             while stream.read(len(head)) == head:
                 self.values.append(stream.read(self.size + 2)[:-2])
