@@ -687,6 +687,8 @@ class Secured(ConnectionCase):
         with contextlib.suppress(OSError):
             stranger.send_frame(header(18, 0).ljust(65537, b"\x00"))
         self.assertTrue(stranger.is_closed())
+        with self.assertRaises(OSError):  # a failed write must not affect another connection
+            stranger.send_frame(bytes(3 * MB))
         root.send_frame(header(18, 0).ljust(65537, b"\x00"))
         self.assertFalse(root.is_closed())
 

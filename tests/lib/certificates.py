@@ -15,6 +15,7 @@ import subprocess
 import tempfile
 
 import harness
+from tls_socket import TlsSocket
 
 SCRIPT = os.path.join(harness.ROOT, "programs", "cli", "streamit-certificates")
 HOSTS = "localhost"
@@ -141,6 +142,7 @@ class Authority:
     def context(self, pair=None):
         """An ssl.SSLContext for a client that trusts this CA, and presents `pair`."""
         context = ssl.create_default_context(cafile=self.file)
+        context.sslsocket_class = TlsSocket
         if pair:
             context.load_cert_chain(*pair)
         return context
