@@ -101,6 +101,7 @@ class Bursts(harness.TestCase):
         self.nodes, self.host = cluster.nodes.values(), cluster.nodes[1]
         machine = Machine(self.host, self.folder)
         self.addCleanup(machine.close)
+        self.addCleanup(lambda: self.host.process and self.host.kill())  # before its disk is gone
         machine.layer.rule("sync", path="storage_mmap/journal.?", delay_us=100_000)
         machine.layer.rule("sync", path="storage_mmap/t-?/*.log", delay_us=30_000)
 
@@ -121,6 +122,7 @@ class Bursts(harness.TestCase):
             stored = self.stored()
             self.assertEqual([place for place, value in acked.items() if stored.get(place) != value], [], f"cut {cut}")
             if changes == CUTS:
+                self.assertEqual(self.host.stop(), 0)
                 return
         self.fail(f"only {changes} bursts have left the journal")
 
