@@ -881,6 +881,9 @@ static struct fixture *leaderless_new(void)
     free(command);
     assert_int_equal(first_partition(fix).leader, -1);
     wait_dialed(fix, OTHER);
+
+    /* The fake holds one call. A query that this node has begun as a follower must not take it. */
+    broker_follower_query_stop(fix->self);
     fake_peer_state(fix->fp, OTHER, STI_PEER_UP, 7);
 
     for (int i = 0;
